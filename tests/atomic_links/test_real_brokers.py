@@ -2,8 +2,8 @@
 
 from streambus_broker import EmbeddedBroker
 from streambus_client import Admin
-from tests.client.cli.test_command_line import streambus
 from tests.links.sites import LINK, TOPIC
+from tests.support.command_line import streambus
 from tests.support.kafka_client import KafkaClient
 from tests.support.waiting import wait_until
 from tests.transactions.test_kafka_epochs import Writer

@@ -10,7 +10,7 @@ from streambus_client import Admin, ClusterFacts, assess_cluster
 from streambus_protocol import BrokerStatusRequest
 from tests.broker.conftest import config_for
 from tests.broker.secured import Certificates
-from tests.client.cli.test_command_line import streambus
+from tests.support.command_line import streambus
 
 
 @contextmanager

@@ -17,7 +17,6 @@ from streambus_broker.backup.repository import Repository
 from streambus_broker.backup.topics import restore_cluster
 from streambus_client import AsyncAdmin, AsyncImporter, AsyncProducer
 from streambus_protocol import COORDINATION_PARTITIONS
-from tests.cluster.backup.test_backup import URL, planned
 from tests.cluster.calm import fault_free_shape
 from tests.cluster.combined_nemesis import CombinedNemesis
 from tests.cluster.hosts import Hosts
@@ -28,6 +27,7 @@ from tests.cluster.workloads import ORDER_PARTITIONS, ORDERS, TABLE, Table, Tran
 from tests.links.sites import COMPACTED, LINK, committed_records
 from tests.support.clients import TOPIC, retry_until_done
 from tests.support.history import CheckFailedError, name_of
+from tests.support.simulated_backups import URL, planned
 
 _TOPICS = (TOPIC, ORDERS, TABLE)
 _SINGLE = replace(

@@ -12,9 +12,9 @@ import pytest
 from streambus_broker import EmbeddedBroker
 from streambus_broker.demo.cluster import ClusterProcesses, local_addresses
 from streambus_client import Admin
-from tests.client.cli.test_command_line import streambus
 from tests.cluster.background_load import TOPIC, Loads
 from tests.repository.conftest import ROOT
+from tests.support.command_line import streambus
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -13,7 +13,7 @@ from streambus_broker.embedded import EmbeddedBroker
 from streambus_protocol import COORDINATION_TOPIC, coordination_partition
 from streambus_protocol.kafka import KafkaErrorCode as Code
 from streambus_protocol.kafka.messages import join_group, sync_group
-from tests.broker.kafka.test_kafka_groups import connect
+from tests.support.classic_groups import connect
 from tests.support.waiting import wait_until
 
 if TYPE_CHECKING:

@@ -12,7 +12,7 @@ from streambus_broker.testing import SimulatedCluster
 from streambus_client import AsyncAdmin
 from streambus_protocol import kafka
 from streambus_protocol.kafka.messages import offset_commit
-from tests.broker.kafka.test_kafka_groups import connect, fetch
+from tests.support.classic_groups import connect, fetch
 
 
 def with_coordinator(check, partitions=3):

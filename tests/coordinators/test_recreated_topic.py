@@ -12,7 +12,7 @@ from streambus_protocol.kafka.messages.consumer_group_heartbeat import (
 )
 from tests.broker.kafka.test_kafka_admin import id_of
 from tests.broker.kafka.test_kafka_consumer_groups import Member
-from tests.broker.kafka.test_kafka_groups import connect
+from tests.support.classic_groups import connect
 from tests.support.waiting import wait_until
 
 

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from streambus_broker.embedded import EmbeddedBroker
 from streambus_client import Consumer, Producer
-from tests.broker.kafka.test_kafka_groups import commit, connect, fetch
+from tests.support.classic_groups import commit, connect, fetch
 
 
 def test_committed_offset_round_trips() -> None:

@@ -17,10 +17,10 @@ from streambus_broker.http.metrics.broker import Metrics
 from streambus_client import Admin, Producer, TopicPartition
 from streambus_client.errors import NotAllowedError
 from tests.broker.secured import Certificates
-from tests.client.cli.test_command_line import streambus
 from tests.links.test_processes import patiently
 from tests.repository.conftest import ROOT
 from tests.repository.test_command_guide import run_line
+from tests.support.command_line import streambus
 from tests.support.waiting import wait_until
 
 GUIDE = (ROOT / "docs/operations/links.md").read_text(encoding="utf-8")

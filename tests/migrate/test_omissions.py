@@ -1,8 +1,8 @@
 """A migration reports the settings and metadata that it does not copy."""
 
 from streambus_client import Admin
-from tests.broker.kafka.test_kafka_groups import commit, connect
 from tests.migrate.cluster import fill
+from tests.support.classic_groups import commit, connect
 
 
 def test_settings_and_offset_metadata_are_reported(source, move):

@@ -16,8 +16,8 @@ from streambus_client.errors import (
 )
 from streambus_protocol import DELIVER_AT_HEADER, AlterSettingsRequest, ErrorCode
 from streambus_protocol.kafka import KafkaErrorCode, encode_record_batch
-from tests.client.cli.test_command_line import streambus
 from tests.queues.raw import DAY_MS, REJECT, offsets, simulate, simulated
+from tests.support.command_line import streambus
 from tests.support.kafka_client import KafkaClient
 
 

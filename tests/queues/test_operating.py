@@ -14,10 +14,10 @@ from tests.broker.conftest import config_for
 from tests.broker.console.conftest import HOSTILE, ConsoleClient
 from tests.broker.console.test_changes import Browser, command_of
 from tests.broker.secured import Certificates
-from tests.client.cli.test_command_line import streambus
 from tests.queues.raw import DAY_MS, REJECT, RELEASE, Member
 from tests.repository.conftest import ROOT
 from tests.repository.test_command_guide import run_line
+from tests.support.command_line import streambus
 from tests.support.waiting import wait_until
 
 GUIDE = (ROOT / "docs/operations/queues.md").read_text(encoding="utf-8")

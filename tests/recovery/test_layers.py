@@ -5,12 +5,12 @@ import pytest
 from streambus_broker.embedded import EmbeddedBroker
 from streambus_client import Admin, Producer
 from streambus_client.errors import NotAllowedError, WrongClusterError
-from tests.broker.backup.test_backup import ran, saved
 from tests.broker.backup.test_restore_running_clients import kafka, kafka_producer
 from tests.broker.conftest import config_for
 from tests.broker.secured import Certificates
 from tests.cluster.conftest import Cluster
 from tests.recovery.support import run_recover
+from tests.support.backups import ran, saved
 from tests.support.ports import free_ports
 from tests.support.waiting import wait_until
 from tests.transactions.test_kafka import WAIT_S_MAX, values

@@ -4,9 +4,9 @@ import asyncio
 
 from streambus_broker import EmbeddedBroker
 from streambus_client import Admin, AsyncConsumer, TopicPartition
-from tests.client.cli.test_command_line import streambus
 from tests.links.sites import LINK, TOPIC, create_linked_topic, two_sites
 from tests.links.test_schemas import listed, register
+from tests.support.command_line import streambus
 from tests.support.waiting import wait_until
 
 

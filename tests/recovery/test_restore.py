@@ -13,8 +13,8 @@ from streambus_broker.controller.schemas import ID_MAX
 from streambus_broker.controller.state import ClusterState
 from streambus_broker.controller.users import Users
 from streambus_client import Admin
-from tests.broker.backup.test_backup import ran
-from tests.broker.backup.test_backup import saved as wait_for_backup
+from tests.support.backups import ran
+from tests.support.backups import saved as wait_for_backup
 
 
 def acl(name, permission):

@@ -12,8 +12,8 @@ from streambus_client.errors import ClientError
 from streambus_protocol.kafka import KafkaErrorCode
 from streambus_protocol.kafka.messages import offset_for_leader_epoch as epochs
 from streambus_storage import repair
-from tests.broker.backup.test_backup import ran, saved
 from tests.broker.conftest import config_for
+from tests.support.backups import ran, saved
 from tests.support.kafka_client import KafkaClient
 from tests.support.waiting import wait_until
 

@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING
 import pytest
 
 from streambus_broker import EmbeddedBroker
-from tests.client.cli.test_command_line import Done, streambus
 from tests.repository.conftest import ROOT
+from tests.support.command_line import Done, streambus
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -14,7 +14,7 @@ import pytest
 from streambus_broker.errors import BrokerError
 from streambus_broker.kubernetes.command import manifests
 from streambus_broker.kubernetes.values import CHOICES, InvalidValueError, defaults, type_of
-from tests.client.cli.test_command_line import streambus
+from tests.support.command_line import streambus
 from tools import chart_files
 
 if TYPE_CHECKING:

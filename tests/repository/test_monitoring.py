@@ -20,8 +20,8 @@ from streambus_broker.http.metrics.broker import Metrics
 from streambus_broker.http.metrics.cluster import PROBLEMS
 from streambus_broker.kubernetes.command import manifests
 from streambus_client import Admin, Producer
-from tests.client.cli.test_command_line import streambus
 from tests.repository.conftest import ROOT
+from tests.support.command_line import streambus
 from tools import monitoring_files
 from tools.monitoring_table import TABLE
 

@@ -23,7 +23,7 @@ from streambus_protocol.sasl import (
     check_password,
     make_keys,
 )
-from tests.client.cli.test_command_line import streambus
+from tests.support.command_line import streambus
 
 if TYPE_CHECKING:
     from collections.abc import Callable

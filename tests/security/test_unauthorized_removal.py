@@ -8,7 +8,7 @@ import pytest
 
 from streambus_broker.embedded import EmbeddedBroker
 from streambus_client import Admin
-from tests.client.cli.test_command_line import streambus
+from tests.support.command_line import streambus
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -14,8 +14,8 @@ from streambus_broker.embedded import EmbeddedBroker
 from streambus_broker.log.compaction import LaggedEndOffsets
 from streambus_client import Admin, Producer
 from streambus_protocol import BatchFlags, decode_columns, iterate_batches
-from tests.broker.backup.test_backup import saved
 from tests.broker.conftest import config_for
+from tests.support.backups import saved
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -12,7 +12,7 @@ from streambus_broker.backup.plan import NEWEST_MS
 from streambus_broker.testing import SimulatedCluster
 from streambus_client import AsyncAdmin, AsyncProducer
 from streambus_protocol import BackupCheckRequest
-from tests.cluster.backup.test_backup import planned
+from tests.support.simulated_backups import planned
 
 URL = "s3://bucket/prod"
 

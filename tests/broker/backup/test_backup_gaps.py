@@ -5,9 +5,9 @@ from __future__ import annotations
 import asyncio
 
 from streambus_broker.backup.coordinator import CHECK_S
-from tests.cluster.backup.test_backup import URL
 from tests.cluster.backup.test_backup_faults import LOSS_S_MAX, restores
 from tests.links.sites import TOPIC, Site
+from tests.support.simulated_backups import URL
 
 
 async def save_one(site: Site) -> None:

@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING
 
 from streambus_broker.embedded import EmbeddedBroker
 from streambus_client import Admin, Producer
-from tests.broker.backup.test_backup import batches, ran, saved
 from tests.broker.conftest import config_for
 from tests.broker.lifecycle.test_process import Process
+from tests.support.backups import batches, ran, saved
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -13,7 +13,7 @@ from streambus_broker.backup.repository import opener
 from streambus_broker.commands.backup import EXIT_CHECK_FAILED, format_time
 from streambus_protocol import SavedObject, SavedPiece
 from tests.broker.backup.test_backup_history import STEP_MS, write_history
-from tests.client.cli.test_command_line import streambus
+from tests.support.command_line import streambus
 
 if TYPE_CHECKING:
     from pathlib import Path

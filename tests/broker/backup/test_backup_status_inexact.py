@@ -16,9 +16,9 @@ from streambus_broker.commands.backup import format_time, show_status
 from streambus_broker.commands.output import Output
 from streambus_broker.http.metrics.backup import backup_metrics
 from streambus_client import BackupStatus
-from tests.cluster.backup.test_backup import URL, planned
 from tests.cluster.backup.test_backup_faults import create_on, roles
 from tests.links.sites import TOPIC, Site
+from tests.support.simulated_backups import URL, planned
 
 AGE, EXACT_AGE = "streambus_backup_age_seconds", "streambus_backup_exact_age_seconds"
 OFFLINE_S = 20

@@ -16,11 +16,11 @@ from streambus_broker.backup.store import TIMEOUT_S, open_store
 from streambus_broker.errors import BackupError
 from streambus_client import Admin, Producer
 from streambus_client.errors import ClientError
-from tests.broker.backup.test_backup import batches, fill, ran
 from tests.broker.conftest import config_for
 from tests.broker.object_stores import FAULTS, Proxy, bucket
 from tests.broker.seaweedfs import seaweedfs
-from tests.client.cli.test_command_line import streambus
+from tests.support.backups import batches, fill, ran
+from tests.support.command_line import streambus
 from tests.support.waiting import wait_until
 
 if TYPE_CHECKING:

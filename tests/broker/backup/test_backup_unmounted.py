@@ -8,8 +8,8 @@ import pytest
 
 from streambus_broker.embedded import EmbeddedBroker
 from streambus_client import Admin, Producer
-from tests.broker.backup.test_backup import batches, ran, saved
 from tests.broker.conftest import config_for
+from tests.support.backups import batches, ran, saved
 from tests.support.waiting import wait_until
 
 if TYPE_CHECKING:

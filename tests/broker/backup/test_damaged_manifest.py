@@ -13,8 +13,8 @@ from streambus_broker.backup.plan import NEWEST_MS
 from streambus_broker.backup.reader import read_planner
 from streambus_broker.backup.repository import Repository
 from streambus_client import parse_time
-from tests.cluster.backup.test_backup import URL
 from tests.links.sites import Site
+from tests.support.simulated_backups import URL
 
 
 @pytest.mark.parametrize("is_missing", [False, True], ids=["damaged", "missing"])

@@ -13,8 +13,8 @@ from streambus_broker.controller.backup import PRODUCER_ID_MARGIN, SCHEMA_ID_MAR
 from streambus_broker.controller.commands import ChangeSchemas, TakeProducerIds
 from streambus_broker.controller.schemas import SchemaRecord
 from streambus_broker.testing import SimulatedBucket
-from tests.cluster.backup.test_backup import URL
 from tests.links.sites import TOPIC, Site
+from tests.support.simulated_backups import URL
 
 IMPORTED_ID = SCHEMA_ID_MARGIN + 1
 """A migration keeps the ids of the other registry, however high they are."""

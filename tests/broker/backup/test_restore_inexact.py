@@ -13,12 +13,12 @@ from streambus_broker.backup.plan import EXACT_LOOKBACK_MS
 from streambus_broker.commands.backup import format_time
 from streambus_broker.embedded import EmbeddedBroker
 from streambus_client import Admin
-from tests.broker.backup.test_backup import ran
 from tests.broker.conftest import config_for
-from tests.client.cli.test_command_line import streambus
-from tests.cluster.backup.test_backup import URL
 from tests.cluster.backup.test_backup_faults import create_on, roles
 from tests.links.sites import TOPIC, Site
+from tests.support.backups import ran
+from tests.support.command_line import streambus
+from tests.support.simulated_backups import URL
 
 if TYPE_CHECKING:
     from pathlib import Path

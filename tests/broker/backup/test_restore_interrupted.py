@@ -14,9 +14,9 @@ from streambus_broker.backup.repository import opener
 from streambus_broker.backup.topics import restore_cluster, restore_topics
 from streambus_broker.embedded import EmbeddedBroker
 from streambus_client import Admin, AsyncAdmin, AsyncImporter, Producer
-from tests.broker.backup.test_backup import batches, ran, saved
 from tests.broker.conftest import config_for
-from tests.client.cli.test_command_line import streambus
+from tests.support.backups import batches, ran, saved
+from tests.support.command_line import streambus
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -6,9 +6,9 @@ import pytest
 
 from streambus_broker.embedded import EmbeddedBroker
 from streambus_client import Admin, ClientError, Consumer, Producer
-from tests.broker.backup.test_backup import ran, saved
 from tests.broker.conftest import config_for
-from tests.client.cli.test_command_line import streambus
+from tests.support.backups import ran, saved
+from tests.support.command_line import streambus
 from tests.support.waiting import wait_until
 from tests.transactions.test_kafka import WAIT_S_MAX, values
 

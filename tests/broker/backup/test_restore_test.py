@@ -16,9 +16,9 @@ from streambus_broker.backup.topics import restore_cluster
 from streambus_broker.embedded import EmbeddedBroker
 from streambus_client import Admin, Consumer, Producer, TopicPartition
 from streambus_protocol import SavedObject, SavedPiece
-from tests.broker.backup.test_backup import ran
-from tests.cluster.backup.test_backup import URL, planned
 from tests.links.sites import TOPIC, Site
+from tests.support.backups import ran
+from tests.support.simulated_backups import URL, planned
 
 if TYPE_CHECKING:
     from collections.abc import Callable

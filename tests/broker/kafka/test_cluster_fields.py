@@ -30,8 +30,8 @@ from streambus_protocol.kafka.messages import (
 from streambus_protocol.kafka.messages.describe_cluster import DescribeClusterRequest
 from streambus_protocol.kafka.messages.elect_leaders import ElectLeadersRequest
 from streambus_protocol.kafka.messages.end_txn import EndTxnRequest
-from tests.broker.kafka.test_kafka_groups import connect
 from tests.broker.raw import RawClient
+from tests.support.classic_groups import connect
 from tests.support.kafka_client import KafkaClient
 from tests.support.waiting import wait_until
 from tests.transactions.test_kafka_epochs import Writer

@@ -21,9 +21,9 @@ from streambus_protocol.kafka.messages.heartbeat import HeartbeatRequest
 from streambus_protocol.kafka.messages.list_groups import ListGroupsRequest
 from streambus_protocol.kafka.messages.sync_group import SyncGroupRequest
 from tests.broker.kafka.test_kafka_consumer_groups import Member
-from tests.broker.kafka.test_kafka_groups import commit, connect, fetch
 from tests.broker.kafka.test_kafka_offset_ownership import hold
 from tests.broker.kafka.test_mixed_groups import Classic, balance
+from tests.support.classic_groups import commit, connect, fetch
 from tests.support.waiting import wait_until
 from tests.transactions.test_kafka_epochs import Writer
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 from streambus_broker.embedded import EmbeddedBroker
 from streambus_protocol.kafka import KafkaErrorCode as Code
 from streambus_protocol.kafka.messages import join_group
-from tests.broker.kafka.test_kafka_groups import beat, connect, join
+from tests.support.classic_groups import beat, connect, join
 from tests.support.waiting import wait_until
 
 

@@ -18,7 +18,7 @@ from streambus_protocol.kafka.messages.consumer_group_heartbeat import (
     TopicPartitions,
 )
 from tests.broker.kafka.test_kafka_admin import id_of
-from tests.broker.kafka.test_kafka_groups import commit, connect, fetch
+from tests.support.classic_groups import commit, connect, fetch
 from tests.support.waiting import wait_until
 
 if TYPE_CHECKING:

@@ -21,8 +21,8 @@ from streambus_protocol.kafka.messages.consumer_group_describe import ConsumerGr
 from streambus_protocol.kafka.messages.find_coordinator import FindCoordinatorRequest
 from tests.broker.conftest import config_for
 from tests.broker.kafka.test_kafka_consumer_groups import Member
-from tests.broker.kafka.test_kafka_groups import beat, commit, connect, fetch
 from tests.broker.secured import Certificates
+from tests.support.classic_groups import beat, commit, connect, fetch
 from tests.support.kafka_client import KafkaClient
 from tests.support.waiting import wait_until
 

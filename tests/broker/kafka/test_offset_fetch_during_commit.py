@@ -13,7 +13,7 @@ import pytest
 from streambus_broker.embedded import EmbeddedBroker
 from streambus_protocol import kafka
 from streambus_protocol.kafka.messages import offset_commit, offset_fetch
-from tests.broker.kafka.test_kafka_groups import connect
+from tests.support.classic_groups import connect
 from tests.support.waiting import wait_until
 
 ROW = offset_commit.OffsetCommitRequestPartition(0, 5)

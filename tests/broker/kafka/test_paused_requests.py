@@ -16,7 +16,7 @@ from streambus_protocol import kafka
 from streambus_protocol.kafka import KafkaErrorCode as Code
 from streambus_protocol.kafka.messages import delete_records, metadata, offset_commit, produce
 from tests.broker.conftest import config_for
-from tests.broker.kafka.test_kafka_groups import connect, fetch
+from tests.support.classic_groups import connect, fetch
 from tests.support.kafka_client import KafkaClient
 from tests.support.waiting import wait_until
 

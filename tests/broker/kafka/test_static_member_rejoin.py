@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 from streambus_broker.embedded import EmbeddedBroker
 from streambus_protocol.kafka import KafkaErrorCode as Code
 from streambus_protocol.kafka.messages import join_group, sync_group
-from tests.broker.kafka.test_kafka_groups import connect, synced
+from tests.support.classic_groups import connect, synced
 
 if TYPE_CHECKING:
     from tests.support.kafka_client import KafkaClient

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from streambus_broker.embedded import EmbeddedBroker
 from streambus_protocol.kafka.messages import offset_commit
-from tests.broker.kafka.test_kafka_groups import connect, fetch
+from tests.support.classic_groups import connect, fetch
 
 
 def test_unset_leader_epoch_is_returned_as_unknown() -> None:

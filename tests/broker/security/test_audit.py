@@ -38,7 +38,7 @@ from streambus_storage.testing import SimulatedFileSystem
 from tests.broker.conftest import config_for
 from tests.broker.raw import RawClient
 from tests.broker.secured import Certificates
-from tests.client.cli.test_command_line import streambus
+from tests.support.command_line import streambus
 from tests.support.kafka_client import KafkaClient
 
 if TYPE_CHECKING:

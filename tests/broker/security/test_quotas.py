@@ -22,7 +22,7 @@ from streambus_protocol.kafka.messages.produce import ProduceRequest as KafkaPro
 from tests.broker.conftest import config_for
 from tests.broker.raw import RawClient
 from tests.broker.secured import Certificates
-from tests.client.cli.test_command_line import streambus
+from tests.support.command_line import streambus
 from tests.support.kafka_client import KafkaClient
 
 if TYPE_CHECKING:

@@ -15,7 +15,7 @@ from streambus_broker.config.loader import load_config
 from streambus_broker.embedded import EmbeddedBroker
 from streambus_broker.security.credentials import Credentials
 from streambus_broker.security.local_check import check_folder
-from tests.client.cli.test_command_line import streambus as run_here
+from tests.support.command_line import streambus as run_here
 
 if TYPE_CHECKING:
     from pathlib import Path

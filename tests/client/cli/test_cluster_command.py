@@ -11,7 +11,7 @@ from streambus_client import ClusterMember, TopicPartition
 from streambus_client._cli._output import table_lines
 from streambus_client._cli.commands.cluster import member_rows
 from streambus_client._health.codes import describe
-from tests.client.cli.test_command_line import TIMEOUT_S, streambus
+from tests.support.command_line import TIMEOUT_S, streambus
 from tests.support.ports import free_ports
 
 if TYPE_CHECKING:

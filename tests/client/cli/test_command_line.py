@@ -7,13 +7,10 @@ imports start a real process.
 from __future__ import annotations
 
 import json
-import os
 import signal
 import subprocess
 import sys
-import tempfile
 from collections.abc import Callable
-from typing import IO, NamedTuple
 
 import pytest
 
@@ -21,59 +18,9 @@ from streambus_client._cli import BUILT_IN, run
 from streambus_client._cli._runner import ExitCode, exit_code_for
 from streambus_client.errors import error_for
 from streambus_protocol import ErrorCode
+from tests.support.command_line import TIMEOUT_S, Done, end, start, streambus
 
 NewTopic = Callable[..., str]
-
-TIMEOUT_S = 60
-
-
-class Done(NamedTuple):
-    """A command's exit code and output."""
-
-    returncode: int
-    stdout: bytes
-    stderr: bytes
-
-
-def streambus(*arguments: str, address: str = "", data: bytes = b"") -> Done:
-    """Run the command in this process."""
-    with (
-        tempfile.TemporaryFile("w+b") as stdin,
-        tempfile.TemporaryFile("w+") as stdout,
-        tempfile.TemporaryFile("w+") as stderr,
-        pytest.MonkeyPatch.context() as patch,
-    ):
-        stdin.write(data)
-        stdin.seek(0)
-        patch.setenv("STREAMBUS_BROKERS", address)
-        patch.setattr(sys, "stdin", stdin)
-        patch.setattr(sys, "stdout", stdout)
-        patch.setattr(sys, "stderr", stderr)
-        code = run(list(arguments))
-        return Done(code, _written(stdout), _written(stderr))
-
-
-def _written(stream: IO[str]) -> bytes:
-    stream.flush()
-    with open(os.dup(stream.fileno()), "rb") as raw:
-        raw.seek(0)
-        return raw.read()
-
-
-def start(*arguments: str, address: str) -> subprocess.Popen[bytes]:
-    """Start the command as a process, its streams being pipes."""
-    return subprocess.Popen(
-        [sys.executable, "-W", "error", "-m", "streambus_client", "-b", address, *arguments],
-        stdin=subprocess.PIPE,
-        stdout=subprocess.PIPE,
-        stderr=subprocess.PIPE,
-    )
-
-
-def end(process: subprocess.Popen[bytes], data: bytes = b"") -> Done:
-    """Give it the rest of its input, and wait."""
-    stdout, stderr = process.communicate(data, timeout=TIMEOUT_S)
-    return Done(process.returncode, stdout, stderr)
 
 
 LINES = [

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from tests.client.cli.test_command_line import TIMEOUT_S, streambus
+from tests.support.command_line import TIMEOUT_S, streambus
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -17,7 +17,7 @@ from streambus_broker import BrokerConfig, EmbeddedBroker
 from streambus_client import Admin, Consumer, Producer
 from streambus_client._cli._record_reader import batches_until
 from streambus_client.errors import TopicNotFoundError
-from tests.client.cli.test_command_line import TIMEOUT_S, Done, end, start, streambus
+from tests.support.command_line import TIMEOUT_S, Done, end, start, streambus
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -10,7 +10,7 @@ import pytest
 from streambus_broker import BrokerConfig, EmbeddedBroker
 from streambus_client import Admin, Producer
 from streambus_client._cli._redaction import redact
-from tests.client.cli.test_command_line import streambus
+from tests.support.command_line import streambus
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from streambus_client import Consumer, Producer
-from tests.client.cli.test_command_line import Done, streambus
+from tests.support.command_line import Done, streambus
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -11,7 +11,7 @@ import pytest
 from streambus_client._cli import BUILT_IN, find_plugin_commands
 from streambus_client._cli._help import subcommands
 from streambus_client._cli._runner import load_command
-from tests.client.cli.test_command_line import streambus
+from tests.support.command_line import streambus
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

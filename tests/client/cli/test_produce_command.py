@@ -9,7 +9,7 @@ import pyarrow as pa
 import pytest
 
 from streambus_client import Consumer, Record, read_topic
-from tests.client.cli.test_command_line import streambus
+from tests.support.command_line import streambus
 
 if TYPE_CHECKING:
     from pathlib import Path

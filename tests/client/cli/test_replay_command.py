@@ -5,7 +5,7 @@ from random import Random
 
 from streambus_client import Consumer, Producer
 from tests.client.admin.test_replay import letter_headers
-from tests.client.cli.test_command_line import streambus
+from tests.support.command_line import streambus
 
 
 def test_replay_previews_asks_and_reports_skipped_letters(address, new_topic):

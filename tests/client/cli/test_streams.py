@@ -11,7 +11,7 @@ from collections.abc import Callable
 
 import pytest
 
-from tests.client.cli.test_command_line import TIMEOUT_S, streambus
+from tests.support.command_line import TIMEOUT_S, streambus
 
 NewTopic = Callable[..., str]
 

@@ -10,7 +10,7 @@ from rich.console import Console
 from streambus_broker import EmbeddedBroker
 from streambus_client import Admin, Consumer, Producer
 from streambus_client._cli.commands.top import Screen, render
-from tests.client.cli.test_command_line import streambus
+from tests.support.command_line import streambus
 
 
 def test_writes_appear_in_topic_and_broker_rows() -> None:

@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 from streambus_broker import EmbeddedBroker
 from streambus_client import Admin
-from tests.client.cli.test_command_line import Done, streambus
+from tests.support.command_line import Done, streambus
 from tests.support.waiting import wait_until
 
 NewTopic = Callable[..., str]

@@ -12,7 +12,7 @@ from streambus_broker import EmbeddedBroker
 from streambus_client import Admin, Producer
 from streambus_client.errors import TransactionAbortedError, TransactionNotFoundError
 from tests.broker.conftest import config_for
-from tests.client.cli.test_command_line import streambus
+from tests.support.command_line import streambus
 
 if TYPE_CHECKING:
     from pathlib import Path

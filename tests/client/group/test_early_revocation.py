@@ -11,7 +11,7 @@ from streambus_protocol.kafka.messages.consumer_group_heartbeat import (
     TopicPartitions,
 )
 from tests.broker.kafka.test_kafka_consumer_groups import Member
-from tests.broker.kafka.test_kafka_groups import connect
+from tests.support.classic_groups import connect
 from tests.support.waiting import wait_until
 
 PATIENT = {"rebalance_timeout_ms": 300_000}

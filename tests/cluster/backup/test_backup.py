@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, NamedTuple
 
 import pytest
 
-from streambus_broker.backup.plan import NEWEST_MS, RestorePlanner
-from streambus_broker.backup.reader import read_manifests, verify
+from streambus_broker.backup.plan import NEWEST_MS
+from streambus_broker.backup.reader import verify
 from streambus_broker.backup.repository import Repository
 from streambus_broker.backup.topics import restore_cluster
 from streambus_broker.testing import SimulatedBucket, SimulatedCluster
@@ -20,11 +20,11 @@ from streambus_client import (
     AsyncProducer,
 )
 from streambus_client.errors import ClientError
+from tests.support.simulated_backups import URL, clock_ms, planned, whole_moments
 
 if TYPE_CHECKING:
     from streambus_broker.backup.plan import RestorePlan
 
-URL = "s3://bucket/prod"
 PARTITIONS = 3
 
 
@@ -42,10 +42,6 @@ class Past(NamedTuple):
     bucket: SimulatedBucket
     sent: dict[tuple[int, int], Sent]
     lost_ms: int
-
-
-def clock_ms(cluster: SimulatedCluster) -> int:
-    return cluster.machines[1].process.wall_clock_ms()
 
 
 async def write(cluster: SimulatedCluster, sent: dict[tuple[int, int], Sent]) -> None:
@@ -104,14 +100,6 @@ def live_and_die(seed: int, *, trouble: bool) -> Past:
     return Past(seed, bucket, sent, cluster.run(program))
 
 
-async def planned(place: Repository, at_ms: int, topics: list[str] | None = None) -> RestorePlan:
-    planner = RestorePlanner(at_ms)
-    async for manifest, counts in read_manifests(place):
-        if not planner.take(manifest, counts=counts):
-            break
-    return planner.plan(topics)
-
-
 def restored(
     past: Past, at_ms: int, seed: int
 ) -> tuple[RestorePlan, dict[tuple[int, int], bytes], dict[int, int]]:
@@ -144,16 +132,6 @@ def restored(
         return plan, found, committed
 
     return cluster.run(program)
-
-
-def whole_moments(bucket: SimulatedBucket) -> list[int]:
-    async def gather() -> list[int]:
-        place = Repository(URL, bucket, None)
-        return [
-            each.time_ms async for manifest, _ in read_manifests(place) for each in manifest.moments
-        ]
-
-    return asyncio.run(gather())
 
 
 @pytest.fixture(scope="module")

@@ -13,8 +13,8 @@ from streambus_broker.backup.topics import restore_cluster, restore_topics
 from streambus_broker.testing import Faults
 from streambus_client import AsyncAdmin, AsyncProducer
 from streambus_protocol import decode_columns, iterate_batches
-from tests.cluster.backup.test_backup import URL, planned, whole_moments
 from tests.links.sites import TOPIC, Site
+from tests.support.simulated_backups import URL, planned, whole_moments
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -8,7 +8,7 @@ from streambus_broker.backup.repository import Repository
 from streambus_broker.backup.topics import restore_cluster
 from streambus_broker.testing import SimulatedCluster
 from streambus_client import AsyncAdmin, AsyncConsumer, AsyncImporter, AsyncProducer
-from tests.cluster.backup.test_backup import URL, planned
+from tests.support.simulated_backups import URL, planned
 
 
 def test_deleted_and_overwritten_records_leave_shared_objects(monkeypatch):

@@ -16,8 +16,8 @@ from streambus_broker.backup.topics import restore_cluster, restore_topics, with
 from streambus_broker.testing import SimulatedBucket
 from streambus_client import TopicPartition
 from streambus_client.errors import BrokerError
-from tests.cluster.backup.test_backup import URL, clock_ms, planned
 from tests.links.sites import COMPACTED, LINK, TOPIC, Site, create_linked_topic
+from tests.support.simulated_backups import URL, clock_ms, planned
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable

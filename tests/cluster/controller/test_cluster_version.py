@@ -16,7 +16,7 @@ from streambus_broker.controller.state import ClusterState
 from streambus_broker.errors import RefusedError
 from streambus_client import Admin
 from streambus_client.errors import ClientError
-from tests.client.cli.test_command_line import streambus
+from tests.support.command_line import streambus
 from tests.support.waiting import wait_until
 
 if TYPE_CHECKING:

@@ -3,8 +3,8 @@
 from streambus_broker.controller import commands as c
 from streambus_broker.controller import votes
 from streambus_raft import ChangeKind
-from tests.cluster.controller.test_state import apply
 from tests.cluster.controller.test_votes import state_of, status
+from tests.support.cluster_state import apply
 
 
 def test_a_replacement_leaves_as_many_voters() -> None:

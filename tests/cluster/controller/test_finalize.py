@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING
 
 from streambus_broker.config.broker import BrokerConfig
 from streambus_broker.embedded import EmbeddedBroker
-from tests.client.cli.test_command_line import streambus
 from tests.cluster.controller.test_cluster_version import ONCE, broker, run_earlier
+from tests.support.command_line import streambus
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -10,10 +10,10 @@ import pytest
 from streambus_broker.controller.commands import LEVEL_MAX
 from streambus_broker.demo.cluster import ClusterProcesses, local_addresses
 from streambus_client import Admin
-from tests.client.cli.test_command_line import streambus
 from tests.cluster.background_load import TOPIC, Loads
 from tests.releases.archive import installed, installed_from
 from tests.repository.conftest import ROOT
+from tests.support.command_line import streambus
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -8,7 +8,7 @@ from streambus_broker.controller import broker_replacement
 from streambus_broker.controller import commands as c
 from streambus_broker.errors import RefusedError
 from streambus_protocol import ErrorCode
-from tests.cluster.controller.test_state import (
+from tests.support.cluster_state import (
     apply,
     cluster,
     fence,

@@ -10,7 +10,7 @@ import pytest
 
 from streambus_broker.demo.cluster import ClusterProcesses, local_addresses
 from streambus_client import Admin
-from tests.client.cli.test_command_line import streambus
+from tests.support.command_line import streambus
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -21,7 +21,7 @@ from streambus_raft import (
     Status,
     Term,
 )
-from tests.cluster.controller.test_state import apply, cluster, register
+from tests.support.cluster_state import apply, cluster, register
 
 if TYPE_CHECKING:
     from streambus_broker.controller.state import ClusterState

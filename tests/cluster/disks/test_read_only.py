@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from streambus_broker.controller import commands as c
 from streambus_broker.liveness.storage_watch import WriteProbe
 from streambus_protocol import ErrorCode
-from tests.cluster.controller.test_state import (
+from tests.support.cluster_state import (
     apply,
     cluster,
     fence,

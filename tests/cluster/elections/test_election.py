@@ -6,7 +6,7 @@ import pytest
 
 from streambus_broker.controller import commands as c
 from streambus_broker.controller.state import ClusterState
-from tests.cluster.controller.test_state import apply, fence, in_sync, part, register, topic_of
+from tests.support.cluster_state import apply, fence, in_sync, part, register, topic_of
 
 
 def cluster(level=3):

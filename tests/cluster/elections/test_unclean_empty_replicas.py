@@ -1,7 +1,7 @@
 """An unclean election chose a replica that was known to be empty; the full one then truncated."""
 
 from streambus_broker.controller import commands as c
-from tests.cluster.controller.test_state import apply, cluster, fence, part, register
+from tests.support.cluster_state import apply, cluster, fence, part, register
 
 
 def test_a_broker_with_a_new_disk_comes_last() -> None:

@@ -18,7 +18,7 @@ from streambus_client.errors import ClientError
 from streambus_protocol import ErrorCode, FetchPartition, FetchRequest
 from tests.broker.raw import RawClient
 from tests.client.both import ClientFactory, maybe_await, run_on
-from tests.client.cli.test_command_line import streambus
+from tests.support.command_line import streambus
 from tests.support.waiting import wait_until
 
 if TYPE_CHECKING:

@@ -10,7 +10,7 @@ from streambus_broker.controller import commands as c
 from streambus_client import AsyncAdmin, AsyncProducer, TopicPartition
 from streambus_protocol import ErrorCode
 from tests.cluster.calm import ScriptedCluster, fault_free_shape
-from tests.cluster.controller.test_state import (
+from tests.support.cluster_state import (
     apply,
     cluster,
     fence,

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from streambus_broker.controller import commands as c
-from tests.cluster.controller.test_state import (
+from tests.support.cluster_state import (
     apply,
     cluster,
     fence,

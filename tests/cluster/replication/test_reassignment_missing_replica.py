@@ -5,7 +5,7 @@ So `cluster check` found no problem, and `cluster restart` stopped a second repl
 
 from streambus_broker.controller import commands as c
 from streambus_broker.controller.describe import partition_problems
-from tests.cluster.controller.test_state import apply, cluster, fence, part, register, topic_of
+from tests.support.cluster_state import apply, cluster, fence, part, register, topic_of
 
 
 def test_a_moving_partition_is_under_replicated_without_one_of_its_former_replicas() -> None:

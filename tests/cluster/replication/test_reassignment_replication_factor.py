@@ -8,9 +8,9 @@ import pytest
 
 from streambus_broker.controller import commands as c
 from streambus_client import Admin, TopicPartition
-from tests.client.cli.test_command_line import streambus
 from tests.cluster.conftest import running_cluster
-from tests.cluster.controller import test_state as metadata
+from tests.support import cluster_state as metadata
+from tests.support.command_line import streambus
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -3,7 +3,7 @@
 import pytest
 
 from streambus_broker.controller import commands as c
-from tests.cluster.controller.test_state import apply, cluster, fence, part
+from tests.support.cluster_state import apply, cluster, fence, part
 
 
 @pytest.mark.parametrize("place", [0, 1, 2])
