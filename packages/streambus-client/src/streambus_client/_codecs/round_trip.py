@@ -42,6 +42,10 @@ class FieldError(ValueError):
         return f"{subject} {self.args[0]}"
 
 
+class SecretFieldError(FieldError, TypeError):
+    """A field's class masks its content, so no value of it can be stored."""
+
+
 class RoundTrip:
     """The comparison for one declared type.
 
@@ -77,7 +81,7 @@ class RoundTrip:
             if self._same_scalar(sent, read):
                 return None
             if hasattr(sent, "get_secret_value"):
-                return FieldError("is a secret, which is stored only with a field_serializer")
+                return SecretFieldError("is a secret, which is stored only with a field_serializer")
             return FieldError(f"is {sent!r:.80}, but would be read as {read!r:.80}")
         if cls is not other and not self._may_become(cls, other):
             return FieldError(f"has type {cls.__name__}, but would be read as {other.__name__}")

@@ -9,7 +9,6 @@ from __future__ import annotations
 from enum import IntEnum
 
 from streambus_client import errors
-from streambus_client._codecs.round_trip import FieldError
 from streambus_client._group.retries import GiveUp, Retry, RetryAfter
 from streambus_client._producer.transactions import can_redeliver
 from streambus_protocol import ErrorCode
@@ -73,15 +72,8 @@ def _is_deployment_error(error: BaseException) -> bool:
     match error:
         case errors.DecodeError():
             return error._is_type_incompatible
-        case errors.EncodeError():
-            return error.argument == "value" and _is_wrong_class(error.__cause__)
+        case errors.EncodeError():  # codecs raise TypeError for a class, ValueError for a content
+            return error.argument == "value" and isinstance(error.__cause__, TypeError)
         case errors.BrokerError(code=ErrorCode.UNKNOWN_SCHEMA):  # brokers check only the schema id
             return True
     return isinstance(error, _DEPLOYMENT_ERRORS)
-
-
-def _is_wrong_class(refusal: BaseException | None) -> bool:
-    """Whether a codec refused the class of a value, whatever its content. None is content."""
-    if isinstance(refusal, FieldError):
-        return str(refusal.args[0]).startswith("is a secret")
-    return isinstance(refusal, TypeError) and not str(refusal).startswith("got None")

@@ -69,7 +69,7 @@ class _PartEncoder:
             if value is None:
                 if self._nullable:
                     return None
-                raise TypeError(
+                raise ValueError(
                     f"got None; pass a {self.name}, or declare {self.name}=Nullable(...)"
                 )
             data = self._encode(encode_str("key", value) if self._takes_str else value)
