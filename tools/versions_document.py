@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 from streambus_broker import __version__
-from streambus_broker.config.scoped import GroupSettings, level_of_scoped_key
-from streambus_broker.config.table import settings_of
-from streambus_broker.config.topics import QUEUES_LEVEL, TopicSettings, level_of_key
+from streambus_broker.config.features import Feature
+from streambus_broker.config.scoped import SETTING_LEVELS
 from streambus_broker.controller import commands, state
 from streambus_broker.coordinators.entries import ENTRY_VERSION
 from streambus_broker.quorum import identity
@@ -51,14 +50,11 @@ def _release() -> str:
 
 def _levels() -> list[str]:
     lines = ["| level | adds |", "|---|---|"]
-    for level in range(1, commands.LEVEL_MAX + 1):
-        brought = commands.introduced_in(level)
-        brought += [key for key in settings_of(TopicSettings) if level_of_key(key) == level]
-        brought += [key for key in settings_of(GroupSettings) if level_of_scoped_key(key) == level]
-        named = ", ".join(f"`{each}`" for each in brought) if level > 1 else "the initial commands"
-        if level == QUEUES_LEVEL:
-            named = f"queues, {named}"
-        lines.append(f"| {level} | {named} |")
+    for level in range(2, commands.LEVEL_MAX + 1):
+        added = [each.description for each in Feature if each.level == level]
+        if keys := [f"`{key}`" for key, since in SETTING_LEVELS.items() if since == level]:
+            added.append(f"[settings](settings.md): {', '.join(keys)}")
+        lines += [f"| {level} | {each} |" for each in added]
     return lines
 
 

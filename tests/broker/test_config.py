@@ -10,7 +10,7 @@ from streambus_broker.config import load_config
 from streambus_broker.config.scoped import BROKER, check_key
 from streambus_broker.config.table import settings_of
 from streambus_broker.config.topics import (
-    EXTENDED_SETTINGS,
+    FLAG_DEFAULTS,
     SINGLE_TOPIC_SETTINGS,
     parse_topic_settings,
 )
@@ -36,8 +36,8 @@ def test_every_setting_has_help_and_a_default_within_its_range() -> None:
 def test_every_topic_setting_has_a_default_in_the_broker_table() -> None:
     names = {field.name for field in dataclasses.fields(BrokerConfig)}
     shared = set(settings_of(TopicSettings)) - SINGLE_TOPIC_SETTINGS
-    assert {f"default_{key}" for key in shared - EXTENDED_SETTINGS} <= names
-    for key in shared & EXTENDED_SETTINGS:  # these are set at run time
+    assert {f"default_{key}" for key in FLAG_DEFAULTS} <= names
+    for key in shared - set(FLAG_DEFAULTS):  # these are set at run time
         check_key(BROKER, f"default_{key}")
 
 

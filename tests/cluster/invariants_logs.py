@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from streambus_broker.log.compaction import MARKS_BESIDE_LOG_LEVEL
+from streambus_broker.config.features import Feature
 from tests.support.history import CheckFailedError
 
 if TYPE_CHECKING:
@@ -70,7 +70,7 @@ def check_compacted_ends(host: Host, node: Node) -> None:
     Raises:
         CheckFailedError: A mark has taken an offset, or would remove the log's last record.
     """
-    if node.state.cluster.level < MARKS_BESIDE_LOG_LEVEL:
+    if node.state.cluster.level < Feature.MARKS_BESIDE_LOG.level:
         return
     for log in node.logs.values():
         for mark in log.compaction.marks:

@@ -24,7 +24,8 @@ FREQUENT = {
     ),
     "compaction moves the end": Mutant(
         "mark-takes-an-offset", "partitions.compaction_marks", "publish_mark",
-        "node.state.cluster.level < MARKS_BESIDE_LOG_LEVEL", "True", "readers wait at the end",
+        "node.state.cluster.level < Feature.MARKS_BESIDE_LOG.level", "True",
+        "readers wait at the end",
     ),
     "the link's copy differs": Mutant(
         "copy-loses-its-head", "links.fetcher", "LinkFetcher._append",

@@ -6,7 +6,7 @@ from contextlib import ExitStack
 
 import pytest
 
-from streambus_broker.config.topics import QUEUES_LEVEL
+from streambus_broker.config.features import Feature
 from streambus_broker.embedded import EmbeddedBroker
 from streambus_broker.kafka.share.sessions import PARTITIONS_MAX, SESSIONS_MAX
 from streambus_client import Admin, Producer
@@ -217,7 +217,7 @@ def test_permissions_are_checked_and_audited(tmp_path):
         assert "alter_group" in str(admin.audit_log())
 
 
-@pytest.mark.parametrize("level", [QUEUES_LEVEL - 1, QUEUES_LEVEL])
+@pytest.mark.parametrize("level", [Feature.QUEUES.level - 1, Feature.QUEUES.level])
 def test_share_groups_need_their_cluster_level(level):
     with (
         two_releases(level),
@@ -236,7 +236,7 @@ def test_share_groups_need_their_cluster_level(level):
 
         apis = ("ShareGroupHeartbeat", "ShareFetch", "AlterShareGroupOffsets")
         enabled += (Code.UNSUPPORTED_VERSION not in errors(client, api) for api in apis)
-        assert set(enabled) == {level == QUEUES_LEVEL}, enabled
+        assert set(enabled) == {level == Feature.QUEUES.level}, enabled
         assert not errors(client, "AlterConfigs", resources=[(32, "g", [])])
 
 

@@ -4,7 +4,7 @@ import subprocess
 
 import pytest
 
-from streambus_broker.config.topics import QUEUES_LEVEL
+from streambus_broker.config.features import Feature
 from streambus_broker.demo.cluster import ClusterProcesses, local_addresses
 from streambus_broker.embedded import EmbeddedBroker
 from streambus_client import Admin, Producer, QueueConsumer, Retry
@@ -95,7 +95,7 @@ def test_rolling_upgrade_of_a_link_target(cluster, earlier):
             admin.create_queue("mail", "old")
         wait_until(lambda: "level 6" in str(admin.link_status("prod").problems), "it is reported")
 
-        admin.alter_cluster({"level": QUEUES_LEVEL})
+        admin.alter_cluster({"level": Feature.QUEUES.level})
         wait_until(lambda: len(admin.list_groups()) == 2, "the queue is copied")
         assert int(admin.describe_queue("linked").settings["attempts_max"]) == 9
         wait_until(lambda: int(admin.describe_topic("jobs").config["delay_ms_max"]), "copied")

@@ -7,8 +7,9 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from streambus_broker.config.features import Feature
 from streambus_broker.controller.commands import ChangeSchemas, required_level
-from streambus_broker.controller.schemas import CONFIGS_LEVEL, Schemas
+from streambus_broker.controller.schemas import Schemas
 from streambus_broker.schemas.changes import update_config
 from tests.schemas.test_api import record
 
@@ -117,7 +118,7 @@ def test_configuration_survives_a_snapshot_and_needs_its_cluster_level():
     schemas = Schemas()
     assert update_config(schemas, ChangeSchemas(0), "s", {"normalize": None}) == ChangeSchemas(0)
     change = update_config(schemas, ChangeSchemas(0), "s", {"normalize": True})
-    assert required_level(change) == CONFIGS_LEVEL
+    assert required_level(change) == Feature.SCHEMA_CONFIGS.level
     schemas.adopt(change)
     assert Schemas.from_row(schemas.row()).configs == {"s": '{"normalize": true}'}
 

@@ -2,8 +2,8 @@
 
 import pytest
 
+from streambus_broker.config.features import Feature
 from streambus_broker.embedded import EmbeddedBroker
-from streambus_broker.log.compaction import MARKS_BESIDE_LOG_LEVEL
 from streambus_client import Admin
 from streambus_protocol import LATEST, kafka
 from streambus_protocol.kafka.messages import list_offsets
@@ -27,7 +27,7 @@ def test_an_upgrade_keeps_the_end_offset(tmp_path, marks_in_log):
     config = config_for(tmp_path, kafka_listen="127.0.0.1:0", retention_check_ms=20)
     batch = kafka.encode_record_batch([b"old", None], [b"k", b"k"], base_timestamp_ms=0)
     with (
-        two_releases(MARKS_BESIDE_LOG_LEVEL - marks_in_log),
+        two_releases(Feature.MARKS_BESIDE_LOG.level - marks_in_log),
         EmbeddedBroker(config) as broker,
         KafkaClient(broker.kafka_address) as client,
     ):
@@ -39,7 +39,7 @@ def test_an_upgrade_keeps_the_end_offset(tmp_path, marks_in_log):
         assert end_and_last_record(client) == (2 + marks_in_log, 1)
     with EmbeddedBroker(config) as broker, KafkaClient(broker.kafka_address) as client:
         with Admin(broker.address) as admin:
-            admin.alter_cluster({"level": MARKS_BESIDE_LOG_LEVEL})
+            admin.alter_cluster({"level": Feature.MARKS_BESIDE_LOG.level})
         assert end_and_last_record(client) == (2 + marks_in_log, 1)
         base = client.produce("t", batch).base_offset
         assert end_and_last_record(client) == (base + 2, base + 1)

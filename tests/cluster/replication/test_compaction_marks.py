@@ -4,7 +4,8 @@ import asyncio
 
 import pytest
 
-from streambus_broker.log.compaction import MARKS_BESIDE_LOG_LEVEL, CompactionExtent
+from streambus_broker.config.features import Feature
+from streambus_broker.log.compaction import CompactionExtent
 from streambus_broker.partitions.compaction_marks import compact_to
 from streambus_client import AsyncProducer, TopicPartition
 from tests.cluster.backup.test_backup_faults import create_on
@@ -140,10 +141,10 @@ def test_marks_are_appended_until_the_upgrade_is_final():
             releases.upgraded.add(machine.process)
             await site.ready()
             await asyncio.sleep(3)
-        await site.admin.alter_cluster({"level": MARKS_BESIDE_LOG_LEVEL})
+        await site.admin.alter_cluster({"level": Feature.MARKS_BESIDE_LOG.level})
         await expect(site, [1, 2, 3], 4)
         await site.write(b"new", key=b"other")
         await expect(site, [4], 5)
 
-    with releases.two_releases(MARKS_BESIDE_LOG_LEVEL - 1):
+    with releases.two_releases(Feature.MARKS_BESIDE_LOG.level - 1):
         run(story)

@@ -15,6 +15,7 @@ from streambus_broker.backup.restored_metadata import (
     intersect_access,
     skip_ids,
 )
+from streambus_broker.config.features import Feature
 from streambus_broker.config.scoped import ALL_BROKERS, BROKER
 from streambus_broker.config.table import format_setting, parse_setting
 from streambus_broker.config.topics import TopicSettings
@@ -31,7 +32,7 @@ from streambus_broker.controller.topic_defaults import (
     filter_topic_settings,
     restored_value,
 )
-from streambus_broker.controller.truncations import TRUNCATIONS_LEVEL, with_truncations
+from streambus_broker.controller.truncations import with_truncations
 from streambus_broker.errors import BackupError
 from streambus_protocol import COORDINATION_TOPIC
 
@@ -123,7 +124,9 @@ async def restore_cluster(
     saved.load(plan.metadata)
     newest, newest_ms = await _latest_restore_point(repository, plan)
     skip_ids(saved, newest, (await admin.cluster()).cluster_id, (now_ms - newest_ms) // 1000)
-    if saved.cluster.level >= TRUNCATIONS_LEVEL:  # running consumers may commit lost offsets
+    if (
+        saved.cluster.level >= Feature.TRUNCATIONS.level
+    ):  # running consumers may commit lost offsets
         ends = {
             partition_id: part.end.end_offset
             for partition_id, part in plan.parts.items()

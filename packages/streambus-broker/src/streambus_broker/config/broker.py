@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from typing import Any
 
 from streambus_broker._compat import ConfigAliases, accept_renamed_settings
 from streambus_broker.config.addresses import (
@@ -28,14 +29,7 @@ from streambus_broker.config.table import (
     setting,
     settings_of,
 )
-from streambus_broker.config.topics import (
-    CLEANUP_POLICIES,
-    EXTENDED_SETTINGS,
-    MAX_MESSAGE_BYTES_MAX,
-    MIN_INSYNC_REPLICAS_MAX,
-    SINGLE_TOPIC_SETTINGS,
-    TopicSettings,
-)
+from streambus_broker.config.topics import FLAG_DEFAULTS, TopicSettings
 from streambus_broker.errors import ConfigError, SettingError
 from streambus_client.errors import InputError
 from streambus_client.inputs.paths import expand_path
@@ -53,11 +47,6 @@ _PATHS = (
     "link_profiles",
     "log_file",
 )
-_TOPIC_DEFAULTS = {
-    key: default
-    for key, (_, default, _) in settings_of(TopicSettings).items()
-    if key not in SINGLE_TOPIC_SETTINGS | EXTENDED_SETTINGS
-}
 
 
 class DefaultString(str):
@@ -98,6 +87,13 @@ def _check_path(text: str) -> str:
     except InputError as error:
         return error.problem
     return ""
+
+
+def _default_of(key: str, when: str = "") -> Any:
+    """Declare the flag for the default of a topic setting, with the range of that setting."""
+    _, default, spec = settings_of(TopicSettings)[key]
+    spec = spec._replace(help=f"{key} of topics that do not set it{when}")
+    return setting(default, **spec._asdict())
 
 
 @accept_renamed_settings
@@ -427,49 +423,16 @@ class BrokerConfig(ConfigAliases):
     partitions_max: int = setting(
         20_000, "maximum number of partitions across all topics", minimum=1, maximum=1_000_000
     )
-    default_retention_ms: int = setting(
-        _TOPIC_DEFAULTS["retention_ms"], "retention_ms of topics that do not set it", minimum=0,
-        maximum=INT64_MAX, unlimited=True,
-    )  # fmt: skip
-    default_retention_bytes: int = setting(
-        _TOPIC_DEFAULTS["retention_bytes"], "retention_bytes of topics that do not set it",
-        minimum=0, maximum=INT64_MAX, unlimited=True,
-    )  # fmt: skip
-    default_max_message_bytes: int = setting(
-        _TOPIC_DEFAULTS["max_message_bytes"], "max_message_bytes of topics that do not set it",
-        minimum=0, maximum=MAX_MESSAGE_BYTES_MAX,
-    )  # fmt: skip
-    default_compression: str = setting(
-        _TOPIC_DEFAULTS["compression"], "compression of topics that do not set it",
-        choices=("producer", "none", "zstd", "lz4", "snappy", "gzip"),
-    )  # fmt: skip
-    default_message_timestamp_type: str = setting(
-        _TOPIC_DEFAULTS["message_timestamp_type"],
-        "message_timestamp_type of topics that do not set it",
-        choices=("create_time", "append_time"),
-    )
-    default_min_insync_replicas: int = setting(
-        _TOPIC_DEFAULTS["min_insync_replicas"],
-        "min_insync_replicas of topics that do not set it when they are created",
-        minimum=1, maximum=MIN_INSYNC_REPLICAS_MAX, unlimited=True,
-    )  # fmt: skip
-    default_cleanup_policy: str = setting(
-        _TOPIC_DEFAULTS["cleanup_policy"], "cleanup_policy of topics that do not set it",
-        choices=CLEANUP_POLICIES,
-    )  # fmt: skip
-    default_delete_retention_ms: int = setting(
-        _TOPIC_DEFAULTS["delete_retention_ms"], "delete_retention_ms of topics that do not set it",
-        minimum=0, maximum=INT64_MAX,
-    )  # fmt: skip
-    default_min_compaction_lag_ms: int = setting(
-        _TOPIC_DEFAULTS["min_compaction_lag_ms"],
-        "min_compaction_lag_ms of topics that do not set it", minimum=0, maximum=INT64_MAX,
-    )  # fmt: skip
-    default_max_compaction_lag_ms: int = setting(
-        _TOPIC_DEFAULTS["max_compaction_lag_ms"],
-        "max_compaction_lag_ms of topics that do not set it", minimum=1, maximum=INT64_MAX,
-        unlimited=True,
-    )  # fmt: skip
+    default_retention_ms: int = _default_of("retention_ms")
+    default_retention_bytes: int = _default_of("retention_bytes")
+    default_max_message_bytes: int = _default_of("max_message_bytes")
+    default_compression: str = _default_of("compression")
+    default_message_timestamp_type: str = _default_of("message_timestamp_type")
+    default_min_insync_replicas: int = _default_of("min_insync_replicas", " when they are created")
+    default_cleanup_policy: str = _default_of("cleanup_policy")
+    default_delete_retention_ms: int = _default_of("delete_retention_ms")
+    default_min_compaction_lag_ms: int = _default_of("min_compaction_lag_ms")
+    default_max_compaction_lag_ms: int = _default_of("max_compaction_lag_ms")
     retention_check_ms: int = setting(
         MINUTE_MS,
         "interval in ms between retention and compaction runs",
@@ -566,7 +529,7 @@ class BrokerConfig(ConfigAliases):
 
     def topic_defaults(self) -> TopicSettings:
         """Return the default topic settings."""
-        return TopicSettings(**{key: getattr(self, f"default_{key}") for key in _TOPIC_DEFAULTS})
+        return TopicSettings(**{key: getattr(self, f"default_{key}") for key in FLAG_DEFAULTS})
 
     @property
     def large_request_bytes_max(self) -> int:

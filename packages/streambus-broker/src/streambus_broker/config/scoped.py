@@ -10,6 +10,7 @@ import re
 from dataclasses import dataclass, replace
 from typing import Any
 
+from streambus_broker.config.features import Feature
 from streambus_broker.config.table import (
     DAY_MS,
     INT64_MAX,
@@ -23,11 +24,8 @@ from streambus_broker.config.table import (
     unknown_key_error,
 )
 from streambus_broker.config.topics import (
-    EXTENDED_LEVEL,
-    QUEUES_LEVEL,
-    SINGLE_TOPIC_SETTINGS,
+    TOPIC_DEFAULTS,
     TopicSettings,
-    level_of_key,
     parse_topic_setting,
 )
 from streambus_broker.errors import ConfigError, SettingError
@@ -55,7 +53,7 @@ QUEUE_SETTINGS = (
     "auto_offset_reset", "isolation_level", "order", "lock_duration_ms", "locks_max",
     "attempts_max", "retry_wait_ms", "retry_wait_ms_max", "dead_letter_topic", "dead_letter_copy",
 )  # fmt: skip
-"""The group settings that apply to queues, and need their cluster level."""
+"""The group settings that apply to queues."""
 _DURATION = (
     r"by_duration:(?i:P(?=.)(?:(\d{1,9})D)?"
     r"(?:T(?=.)(?:(\d{1,9})H)?(?:(\d{1,9})M)?(?:(\d{1,12}(?:\.\d{0,9})?)S)?)?)"
@@ -87,11 +85,11 @@ class BrokerSettings:
 
     leader_throttle_bytes_per_s: int = setting(
         -1, "bytes per second sent for the replicas in a topic's leader_throttled_replicas",
-        minimum=0, maximum=INT64_MAX, unlimited=True,
+        minimum=0, maximum=INT64_MAX, unlimited=True, level=5,
     )  # fmt: skip
     follower_throttle_bytes_per_s: int = setting(
         -1, "bytes per second fetched for the replicas in a topic's follower_throttled_replicas",
-        minimum=0, maximum=INT64_MAX, unlimited=True,
+        minimum=0, maximum=INT64_MAX, unlimited=True, level=5,
     )  # fmt: skip
 
     def __post_init__(self) -> None:
@@ -106,65 +104,70 @@ class GroupSettings:
         -1,
         "time in ms without a heartbeat after which a member is removed; -1 means 10 s for native "
         "members and 45 s for Kafka's",
-        minimum=6 * SECOND_MS, maximum=30 * MINUTE_MS, unlimited=True,
+        minimum=6 * SECOND_MS, maximum=30 * MINUTE_MS, unlimited=True, level=5,
     )  # fmt: skip
     heartbeat_interval_ms: int = setting(
         -1,
         "time in ms between a member's heartbeats; -1 means 1 s for Kafka's members; native "
         "members wait for at most 3 s, or a third of the session timeout",
-        minimum=100, maximum=15 * SECOND_MS, unlimited=True,
+        minimum=100, maximum=15 * SECOND_MS, unlimited=True, level=5,
     )  # fmt: skip
     assignment_interval_ms: int = setting(
         0, "minimum time in ms between rebalances, unless a timeout expires",
-        minimum=0, maximum=15 * SECOND_MS,
+        minimum=0, maximum=15 * SECOND_MS, level=5,
     )  # fmt: skip
     auto_offset_reset: str = setting(
         "",
         "where a queue starts: earliest, latest, or by_duration:PT1H for an ISO 8601 age; empty "
         "means earliest, or latest if a Kafka client created the group",
         check=_check_offset_reset,
+        level=6,
     )
     isolation_level: str = setting(
         "",
         "whether a queue delivers records of open and aborted transactions; empty means "
         "read_committed, or read_uncommitted if a Kafka client created the group",
         choices=("", "read_committed", "read_uncommitted"),
+        level=6,
     )
     order: str = setting(
         "none", "'key' makes a queue deliver only the oldest unfinished record of each key",
-        choices=("none", "key"),
+        choices=("none", "key"), level=6,
     )  # fmt: skip
     lock_duration_ms: int = setting(
         30 * SECOND_MS, "time in ms after which a queue's lock expires unless it is renewed",
-        minimum=100, maximum=DAY_MS,
+        minimum=100, maximum=DAY_MS, level=6,
     )  # fmt: skip
     locks_max: int = setting(
         -1,
         "records of one partition that a queue's members may hold together; -1 means 10,000, or "
         "2,000 if a Kafka client created the group",
-        minimum=1, maximum=LOCKS_MAX, unlimited=True,
+        minimum=1, maximum=LOCKS_MAX, unlimited=True, level=6,
     )  # fmt: skip
     attempts_max: int = setting(
-        5, "failed attempts after which a queue stops retrying a record", minimum=1, maximum=255
-    )
+        5, "failed attempts after which a queue stops retrying a record",
+        minimum=1, maximum=255, level=6,
+    )  # fmt: skip
     retry_wait_ms: int = setting(
         -1,
         "a queue's backoff in ms after the first failure, doubled after each further one; -1 means "
         "100, or 0 if a Kafka client created the group",
-        minimum=0, maximum=DAY_MS, unlimited=True,
+        minimum=0, maximum=DAY_MS, unlimited=True, level=6,
     )  # fmt: skip
     retry_wait_ms_max: int = setting(
-        30 * SECOND_MS, "backoff in ms at which the doubling stops", minimum=0, maximum=DAY_MS
-    )
+        30 * SECOND_MS, "backoff in ms at which the doubling stops",
+        minimum=0, maximum=DAY_MS, level=6,
+    )  # fmt: skip
     dead_letter_topic: str = setting(
         "", "topic for a queue's failed records; setting it requires write access to the topic",
-        check=_check_dead_letter_topic,
+        check=_check_dead_letter_topic, level=6,
     )  # fmt: skip
     dead_letter_copy: str = setting(
         "",
         "whether a dead letter has the record's key, value and headers; empty means true, or "
         "false if a Kafka client created the group",
         choices=("", "true", "false"),
+        level=6,
     )
 
     def for_queue(self, kind: str) -> GroupSettings:
@@ -182,13 +185,21 @@ class GroupSettings:
 
 TABLES: dict[str, type] = {BROKER: BrokerSettings, GROUP: GroupSettings}
 DEFAULT_GROUP_SETTINGS = GroupSettings()
+SETTING_LEVELS = {
+    key: spec.level
+    for table in (TopicSettings, *TABLES.values())
+    for key, (_, _, spec) in settings_of(table).items()
+}
+"""The cluster level of each setting of topics, brokers and groups."""
 
 
 def level_of_scoped_key(key: str) -> int:
     """The lowest cluster level at which every broker can store a broker's or group's setting."""
-    if key in QUEUE_SETTINGS or key.startswith((KAFKA_PREFIX + "share.", KAFKA_PREFIX + "errors.")):
-        return QUEUES_LEVEL
-    return max(EXTENDED_LEVEL, level_of_key(key.removeprefix(DEFAULT_PREFIX)))
+    if key.startswith((KAFKA_PREFIX + "share.", KAFKA_PREFIX + "errors.")):
+        return Feature.QUEUES.level
+    return max(
+        Feature.EXTENDED_SETTINGS.level, SETTING_LEVELS.get(key.removeprefix(DEFAULT_PREFIX), 1)
+    )
 
 
 def check_key(scope: str, key: str) -> None:
@@ -199,10 +210,7 @@ def check_key(scope: str, key: str) -> None:
     """
     known, prefixes = list(settings_of(TABLES[scope])), [KAFKA_PREFIX]
     if scope == BROKER:
-        defaults = (
-            each for each in settings_of(TopicSettings) if each not in SINGLE_TOPIC_SETTINGS
-        )
-        known += [DEFAULT_PREFIX + each for each in defaults]
+        known += [DEFAULT_PREFIX + each for each in TOPIC_DEFAULTS]
         prefixes.append(DEFAULT_PREFIX + KAFKA_PREFIX)
     if key not in known and not key.startswith(tuple(prefixes)):
         raise unknown_key_error(key[:100], known)

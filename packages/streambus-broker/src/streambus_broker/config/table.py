@@ -49,6 +49,7 @@ class SettingSpec(NamedTuple):
         unlimited: True if -1 stands for "no limit" although it lies below ``minimum``.
         check: An additional validator for a string value. It returns the error message, or an empty
             string if the value is valid.
+        level: The lowest cluster level at which every broker knows the setting.
     """
 
     help: str
@@ -57,6 +58,7 @@ class SettingSpec(NamedTuple):
     choices: tuple[str, ...] = ()
     unlimited: bool = False
     check: Callable[[str], str] | None = None
+    level: int = 1
 
 
 def setting(
@@ -68,9 +70,10 @@ def setting(
     choices: tuple[str, ...] = (),
     unlimited: bool = False,
     check: Callable[[str], str] | None = None,
+    level: int = 1,
 ) -> Any:
     """Declare a setting: a dataclass field with its default, help text and allowed values."""
-    spec = SettingSpec(help, minimum, maximum, choices, unlimited, check)
+    spec = SettingSpec(help, minimum, maximum, choices, unlimited, check, level)
     return dataclasses.field(default=default, metadata={"facts": spec})
 
 

@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from functools import lru_cache
 from typing import TYPE_CHECKING, Self
 
+from streambus_broker.config.features import Feature
 from streambus_broker.config.table import (
     DAY_MS,
     INT32_MAX,
@@ -23,6 +24,7 @@ from streambus_broker.config.table import (
     check_settings,
     parse_setting,
     setting,
+    settings_of,
 )
 from streambus_broker.errors import SettingError
 
@@ -41,15 +43,6 @@ Promoting a cluster link closes the source topic, and writes this prefix and the
 """
 MAX_MESSAGE_BYTES_MAX = INT32_MAX
 DELAY_MS_MAX = 3650 * DAY_MS
-QUEUES_LEVEL = 6
-EXTENDED_LEVEL = 5
-_LEVEL_5_SETTINGS = THROTTLE_SETTINGS | {
-    "decompressed_bytes_max", "flush_messages", "flush_ms", "min_cleanable_dirty_ratio",
-    "segment_ms", "timestamp_after_ms_max", "timestamp_before_ms_max", "unclean_leader_election",
-}  # fmt: skip
-_LEVELS = dict.fromkeys(_LEVEL_5_SETTINGS, EXTENDED_LEVEL) | {"delay_ms_max": QUEUES_LEVEL}
-EXTENDED_SETTINGS = frozenset(_LEVELS)
-"""These settings need a cluster level (`level_of_key`), and have no ``default_*`` flag."""
 _DEAD_LETTERS_ON = (KAFKA_PREFIX + "errors.deadletterqueue.group.enable", "true")
 """Releases without queues know this setting, but refuse this value."""
 _EARLIER_MESSAGE_BYTES_MAX = 15 * MIB
@@ -168,51 +161,55 @@ class TopicSettings:
         "share of a log, from 0 to 1, that must be uncompacted before it is compacted; empty "
         "means 0.13",
         check=_check_ratio,
+        level=5,
     )
     segment_ms: int = setting(
         -1, "time in ms after which compaction no longer waits for 16 KiB of new records",
-        minimum=1, maximum=INT64_MAX, unlimited=True,
+        minimum=1, maximum=INT64_MAX, unlimited=True, level=5,
     )  # fmt: skip
     timestamp_before_ms_max: int = setting(
         -1, "time in ms by which a producer's timestamp may lie in the past",
-        minimum=0, maximum=INT64_MAX, unlimited=True,
+        minimum=0, maximum=INT64_MAX, unlimited=True, level=5,
     )  # fmt: skip
     timestamp_after_ms_max: int = setting(
         -1,
         "time in ms by which a producer's timestamp may lie in the future; while it is unset, "
         "Kafka producers are limited to one hour",
-        minimum=0, maximum=INT64_MAX, unlimited=True,
+        minimum=0, maximum=INT64_MAX, unlimited=True, level=5,
     )  # fmt: skip
     decompressed_bytes_max: int = setting(
         -1, "bytes of key, value and headers that one record of a compressed batch may have",
-        minimum=1, maximum=INT32_MAX, unlimited=True,
+        minimum=1, maximum=INT32_MAX, unlimited=True, level=5,
     )  # fmt: skip
     delay_ms_max: int = setting(
         0, "longest delay in ms that a producer may set for queues; 0 disables delays",
-        minimum=0, maximum=DELAY_MS_MAX,
+        minimum=0, maximum=DELAY_MS_MAX, level=6,
     )  # fmt: skip
     flush_messages: int = setting(
         -1, "number of records after which acks=1 also waits for the leader's disk",
-        minimum=1, maximum=INT64_MAX, unlimited=True,
+        minimum=1, maximum=INT64_MAX, unlimited=True, level=5,
     )  # fmt: skip
     flush_ms: int = setting(
         -1, "longest time in ms before a record is synced; with any limit, the sync begins at once",
-        minimum=0, maximum=INT64_MAX, unlimited=True,
+        minimum=0, maximum=INT64_MAX, unlimited=True, level=5,
     )  # fmt: skip
     unclean_leader_election: bool = setting(
         default=False,
         help="whether a partition without a leader elects its most complete live replica, even "
         "if that loses acknowledged records",
+        level=5,
     )
     leader_throttled_replicas: str = setting(
         "",
         "replicas that leader_throttle_bytes_per_s applies to: PARTITION:BROKER,... or *",
         check=_check_replicas,
+        level=5,
     )
     follower_throttled_replicas: str = setting(
         "",
         "replicas that follower_throttle_bytes_per_s applies to: PARTITION:BROKER,... or *",
         check=_check_replicas,
+        level=5,
     )
 
     importing: bool = setting(
@@ -268,22 +265,33 @@ class TopicSettings:
         return dataclasses.replace(self, **native)  # type: ignore[arg-type]  # parsed by key
 
 
+_LEVELS = {key: spec.level for key, (_, _, spec) in settings_of(TopicSettings).items()}
+TOPIC_DEFAULTS = {
+    key: default
+    for key, (_, default, _) in settings_of(TopicSettings).items()
+    if key not in SINGLE_TOPIC_SETTINGS
+}
+"""The settings whose default a cluster can change, with their built-in values."""
+FLAG_DEFAULTS = {key: default for key, default in TOPIC_DEFAULTS.items() if _LEVELS[key] == 1}
+"""The defaults that brokers also have a ``default_*`` flag for."""
+
+
 def is_extended(key: str) -> bool:
-    """Whether releases below `EXTENDED_LEVEL` do not know a topic setting."""
-    return level_of_key(key) >= EXTENDED_LEVEL
+    """Whether releases without `Feature.EXTENDED_SETTINGS` do not know a topic setting."""
+    return level_of_key(key) >= Feature.EXTENDED_SETTINGS.level
 
 
 def level_of_key(key: str) -> int:
     """The lowest cluster level at which every broker knows a topic setting."""
-    return EXTENDED_LEVEL if key.startswith(KAFKA_PREFIX) else _LEVELS.get(key, 1)
+    return Feature.EXTENDED_SETTINGS.level if key.startswith(KAFKA_PREFIX) else _LEVELS.get(key, 1)
 
 
 def level_of_value(key: str, value: int | bool | str) -> int:
     """The lowest cluster level at which every broker accepts a topic setting."""
     if (key, value) == _DEAD_LETTERS_ON:
-        return QUEUES_LEVEL
+        return Feature.QUEUES.level
     is_basic = restrict_to_level({key: value}, 1) == {key: value}
-    return 1 if is_basic else max(EXTENDED_LEVEL, level_of_key(key))
+    return 1 if is_basic else max(Feature.EXTENDED_SETTINGS.level, level_of_key(key))
 
 
 def restrict_to_level(
@@ -291,9 +299,9 @@ def restrict_to_level(
 ) -> dict[str, int | bool | str]:
     """The closest topic settings that a cluster of this level supports."""
     known = {key: value for key, value in values.items() if level_of_key(key) <= max(1, level)}
-    if level < QUEUES_LEVEL and _DEAD_LETTERS_ON in known.items():
+    if level < Feature.QUEUES.level and _DEAD_LETTERS_ON in known.items():
         del known[_DEAD_LETTERS_ON[0]]
-    if level >= EXTENDED_LEVEL:
+    if level >= Feature.EXTENDED_SETTINGS.level:
         return known
     if isinstance(size_bytes := known.get("max_message_bytes"), int):
         known["max_message_bytes"] = min(max(size_bytes, KIB), _EARLIER_MESSAGE_BYTES_MAX)

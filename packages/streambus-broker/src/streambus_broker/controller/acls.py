@@ -11,6 +11,7 @@ from functools import lru_cache
 from ipaddress import IPv4Network, IPv6Network, ip_network
 from typing import TYPE_CHECKING
 
+from streambus_broker.config.features import Feature
 from streambus_broker.errors import RefusedError
 from streambus_protocol import COORDINATION_TOPIC, ErrorCode, NamedTuple
 
@@ -36,10 +37,6 @@ CLUSTER_NAME = "kafka-cluster"
 OFFSETS_TOPIC = "__consumer_offsets"
 USER_PREFIX = "User:"
 WILDCARD = "*"
-TOPIC_WIDE_LEVEL = 5
-"""From this cluster level, a new ACL for Create or Delete on the cluster covers every topic."""
-_HOSTS_LEVEL = 5
-"""The cluster level from which every broker evaluates the host of an ACL."""
 _TEXT_CHARACTERS_MAX = 1_000
 
 
@@ -97,7 +94,7 @@ def check_acls(acls: Iterable[Acl], level: int) -> None:
     """
     for number, acl in enumerate(acls, 1):
         problem = _validation_error(acl)
-        if not problem and acl.host != WILDCARD and level < _HOSTS_LEVEL:
+        if not problem and acl.host != WILDCARD and level < Feature.HOST_ACLS.level:
             problem = "ACLs for single hosts need `streambus cluster upgrade --finalize`"
         if problem:
             detail = f"no ACL was created, because of ACL {number} of the request: {problem}"
@@ -139,7 +136,7 @@ class Acls:
     """An immutable set of ACLs, indexed by principal and resource.
 
     Attributes:
-        topic_wide: The cluster ACLs among them that were created at `TOPIC_WIDE_LEVEL` or above.
+        topic_wide: The cluster ACLs among them that were created with `Feature.TOPIC_WIDE_ACLS`.
     """
 
     __slots__ = ("_all", "_by_pattern", "_prefix_lengths", "topic_wide")

@@ -17,6 +17,7 @@ import zlib
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
+from streambus_broker.config.features import Feature
 from streambus_broker.controller import placement
 from streambus_broker.controller.acls import Acls
 from streambus_broker.controller.records import BackupRecord, PartitionRecord, TopicRecord
@@ -37,7 +38,6 @@ PRODUCER_ID_MARGIN = 1_000_000
 SCHEMA_ID_MARGIN = 100_000
 """An upper bound on the schema ids allocated after the restore point; serializers cache them."""
 
-_SPARE_LEVEL = 3
 _RANGE_IDS, _RANGES = math.lcm(*range(1, 17)) << 12, 1 << 20
 """The size and the number of the id ranges from which `first_coordination_id` chooses.
 
@@ -136,7 +136,10 @@ def first_coordination_id(state: ClusterState) -> int:
     If the coordination log is not the cluster's first topic, or the cluster level is too low, the
     result is 0, which selects the next free id.
     """
-    if state.cluster.level < _SPARE_LEVEL or state.cluster.next_partition_id > 1:
+    if (
+        state.cluster.level < Feature.SPARE_PARTITION_IDS.level
+        or state.cluster.next_partition_id > 1
+    ):
         return 0
     return _own_range(state) * _RANGE_IDS + 1
 

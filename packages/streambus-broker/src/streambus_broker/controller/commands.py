@@ -5,8 +5,8 @@ reused. New fields are appended and have defaults. A command carries everything 
 depends on apart from the state itself.
 
 A release that reads a command or a field that it does not know cannot continue. So each command and
-field declares the cluster level that introduced it, and is proposed only once the cluster is at
-that level (`cluster_version`).
+field declares the feature that introduced it, and is proposed only once the cluster is at that
+feature's level (`cluster_version`).
 """
 
 from __future__ import annotations
@@ -16,6 +16,8 @@ from typing import TYPE_CHECKING, Any, TypeVar, dataclass_transform
 
 import msgpack
 
+from streambus_broker.config.features import Feature
+from streambus_broker.config.scoped import SETTING_LEVELS
 from streambus_protocol import pack_value
 
 if TYPE_CHECKING:
@@ -25,10 +27,8 @@ ExpectedSettings = tuple[tuple[str, int | bool | str | None], ...]
 """The stored values from which a change was computed; None for a setting that was unset."""
 
 FORMAT_VERSION = 1
-LEVEL_MIN, LEVEL_MAX = 1, 6
-"""The range of metadata levels that this release supports. The first new command or field after a
-release raises the maximum. The minimum rises when a release drops support for an old format.
-"""
+LEVEL_MIN, LEVEL_MAX = 1, max(*(each.level for each in Feature), *SETTING_LEVELS.values())
+"""The cluster levels that this release supports. To test for a feature, use its own level."""
 
 _CommandT = TypeVar("_CommandT")
 KINDS: dict[int, type[Any]] = {}
@@ -37,10 +37,9 @@ LATER_FIELDS: dict[type[Any], tuple[Any, ...]] = {}
 """For each command class, the trailing fields that were added at a later cluster level."""
 
 
-def level_of_field(command: type[Any], name: str) -> int:
-    """Return the cluster level at which a field was added to an existing command."""
-    [level] = (each.metadata["level"] for each in LATER_FIELDS[command] if each.name == name)
-    return int(level)
+def _since(feature: Feature, *, default: Any) -> Any:
+    """Declare a trailing field that keeps its default until the cluster has a feature."""
+    return field(default=default, metadata={"level": feature.level})
 
 
 def row_of(command: Any) -> list[Any]:
@@ -62,8 +61,10 @@ def _repr(command: Any) -> str:
     return f"{type(command).__name__}({facts})"
 
 
-@dataclass_transform(frozen_default=True, field_specifiers=(field,))
-def _command(number: int, *, level: int = 1) -> Callable[[type[_CommandT]], type[_CommandT]]:
+@dataclass_transform(frozen_default=True, field_specifiers=(field, _since))
+def _command(
+    number: int, feature: Feature | None = None
+) -> Callable[[type[_CommandT]], type[_CommandT]]:
     """Return a class decorator that defines and registers an immutable metadata command.
 
     Only the type checker enforces immutability. `dataclass` would generate six methods for each
@@ -72,7 +73,7 @@ def _command(number: int, *, level: int = 1) -> Callable[[type[_CommandT]], type
 
     Args:
         number: The number that identifies this kind of command.
-        level: The cluster level that the command requires.
+        feature: The feature that introduced it; None for the commands of level 1.
     """
 
     def register(command: type[_CommandT]) -> type[_CommandT]:
@@ -81,7 +82,7 @@ def _command(number: int, *, level: int = 1) -> Callable[[type[_CommandT]], type
         for name, method in (("__eq__", _equals), ("__hash__", _hash), ("__repr__", _repr)):
             setattr(record, name, method)
         KINDS[number] = record
-        LEVEL_OF[record] = level
+        LEVEL_OF[record] = feature.level if feature else 1
         known: Any = record
         LATER_FIELDS[record] = tuple(each for each in fields(known) if "level" in each.metadata)
         return record
@@ -99,7 +100,7 @@ class FormCluster:
     """
 
     cluster_id: str
-    level: int = field(default=1, metadata={"level": 2})
+    level: int = _since(Feature.UPGRADES, default=1)
 
 
 @_command(2)
@@ -137,15 +138,15 @@ class RegisterBroker:
     alone: bool = False
     kafka_host: str = ""
     kafka_port: int = 0
-    is_older_copy: bool = field(default=False, metadata={"level": 2})
-    short_logs: tuple[int, ...] = field(default=(), metadata={"level": 2})
-    stopped_cleanly: bytes = field(default=b"", metadata={"level": 3})
-    stamp: int = field(default=0, metadata={"level": 3})
-    unknown_id_max: int = field(default=0, metadata={"level": 3})
-    repaired_ends: tuple[tuple[int, int], ...] = field(default=(), metadata={"level": 3})
+    is_older_copy: bool = _since(Feature.LOSS_REPORTS, default=False)
+    short_logs: tuple[int, ...] = _since(Feature.LOSS_REPORTS, default=())
+    stopped_cleanly: bytes = _since(Feature.LOG_COMPARISON, default=b"")
+    stamp: int = _since(Feature.LOG_COMPARISON, default=0)
+    unknown_id_max: int = _since(Feature.LOG_COMPARISON, default=0)
+    repaired_ends: tuple[tuple[int, int], ...] = _since(Feature.LOG_COMPARISON, default=())
 
 
-@_command(26, level=2)
+@_command(26, Feature.LOSS_REPORTS)
 class NoteStamp:
     """Record the generation number (stamp) that a broker has synced to its data directory.
 
@@ -263,11 +264,11 @@ class ElectLeaders:
 
     partitions: tuple[tuple[str, int], ...] | None
     unclean: bool
-    fullest: tuple[tuple[str, int, int], ...] = field(default=(), metadata={"level": 2})
-    log_ends: tuple[int, ...] = field(default=(), metadata={"level": 3})
+    fullest: tuple[tuple[str, int, int], ...] = _since(Feature.RANKED_ELECTIONS, default=())
+    log_ends: tuple[int, ...] = _since(Feature.TRUNCATIONS, default=())
 
 
-@_command(27, level=3)
+@_command(27, Feature.LOG_COMPARISON)
 class ElectByLogs:
     """Elect leaders by comparing the logs of the in-sync replicas.
 
@@ -311,7 +312,7 @@ class SetClusterSettings:
     settings: tuple[tuple[str, int | str | None], ...]
 
 
-@_command(62, level=5)
+@_command(62, Feature.EXTENDED_SETTINGS)
 class AlterSettings:
     """Change the settings of a broker or a group (`controller.setting_changes`).
 
@@ -328,7 +329,7 @@ class AlterSettings:
     expected: ExpectedSettings = ()
 
 
-@_command(61, level=3)
+@_command(61, Feature.AGREED_DEFAULTS)
 class ReportTopicDefaults:
     """A broker reports its ``default_*`` flags (`controller.topic_defaults`).
 
@@ -346,7 +347,7 @@ class ReportTopicDefaults:
     timeout_ms: int = 0
 
 
-@_command(60, level=2)
+@_command(60, Feature.UPGRADES)
 class SetLevel:
     """Raise the cluster level. This rules out a downgrade to a release without that level."""
 
@@ -362,7 +363,7 @@ class AlterGrants:
     remove: tuple[tuple[str, ...], ...]
 
 
-@_command(44, level=3)
+@_command(44, Feature.ACLS)
 class AlterAcls:
     """Add and remove ACLs at once (`controller.acls`).
 
@@ -404,7 +405,7 @@ class AlterQuota:
     limits: tuple[tuple[str, int | None], ...]
 
 
-@_command(46, level=5)
+@_command(46, Feature.CLIENT_QUOTAS)
 class AlterClientQuotas:
     """Change Kafka's client quotas atomically (`controller.client_quotas`).
 
@@ -452,7 +453,7 @@ class SetPassword:
     secret: bytes = field(repr=False)
 
 
-@_command(45, level=3)
+@_command(45, Feature.SCRAM_CREDENTIALS)
 class AlterCredentials:
     """Set and delete SCRAM credentials of a user, and keep those of the other mechanisms.
 
@@ -512,7 +513,7 @@ class UseJoinToken:
     now_ms: int
 
 
-@_command(50, level=2)
+@_command(50, Feature.SCHEMAS)
 class ChangeSchemas:
     """Apply a change proposed by the schema registry (`controller.schemas`).
 
@@ -534,7 +535,7 @@ class ChangeSchemas:
     next_id: int = 0
     compatibility: str = ""
     mode: str = ""
-    configs: tuple[tuple[str, str], ...] = field(default=(), metadata={"level": 5})
+    configs: tuple[tuple[str, str], ...] = _since(Feature.SCHEMA_CONFIGS, default=())
 
 
 @_command(11)
@@ -568,9 +569,9 @@ class CreateTopic:
     replication_factor: int
     overrides: Mapping[str, int | bool | str]
     partitions_max: int
-    first_partition_id: int = field(default=0, metadata={"level": 3})
-    grows: bool = field(default=False, metadata={"level": 3})
-    assignments: tuple[tuple[int, ...], ...] = field(default=(), metadata={"level": 5})
+    first_partition_id: int = _since(Feature.SPARE_PARTITION_IDS, default=0)
+    grows: bool = _since(Feature.REPLICATION_GROWTH, default=False)
+    assignments: tuple[tuple[int, ...], ...] = _since(Feature.ASSIGNMENTS, default=())
 
 
 @_command(21)
@@ -592,8 +593,8 @@ class AlterTopic:
     overrides: Mapping[str, int | bool | str]
     reset: tuple[str, ...]
     partitions_max: int
-    assignments: tuple[tuple[int, ...], ...] = field(default=(), metadata={"level": 5})
-    expected: ExpectedSettings = field(default=(), metadata={"level": 5})
+    assignments: tuple[tuple[int, ...], ...] = _since(Feature.ASSIGNMENTS, default=())
+    expected: ExpectedSettings = _since(Feature.EXTENDED_SETTINGS, default=())
 
 
 @_command(22)
@@ -609,7 +610,7 @@ class DeleteTopic:
     topic_id: bytes = b""
 
 
-@_command(70, level=2)
+@_command(70, Feature.BACKUPS)
 class SetBackup:
     """Configure the cluster's backup (`BackupRecord`); without a URL, stop it."""
 
@@ -618,7 +619,7 @@ class SetBackup:
     throttle_bytes_per_s: int = -1
 
 
-@_command(71, level=2)
+@_command(71, Feature.BACKUPS)
 class Restore:
     """Restore a backup's metadata into an empty cluster.
 
@@ -629,7 +630,7 @@ class Restore:
     topics: tuple[str, ...] = ()
 
 
-@_command(72, level=2)
+@_command(72, Feature.BACKUPS)
 class AddBackupWriter:
     """Register a writer id for new backup manifests (`streambus_broker.backup.fencing`).
 
@@ -648,7 +649,7 @@ class AddBackupWriter:
 # controller for example, is therefore refused.
 
 
-@_command(90, level=2)
+@_command(90, Feature.LINKS)
 class SetLink:
     """Create, change or delete a link.
 
@@ -664,10 +665,10 @@ class SetLink:
     link: str
     revision: int
     record: tuple[Any, ...] | None
-    atomic: bool | None = field(default=None, metadata={"level": 4})
+    atomic: bool | None = _since(Feature.ATOMIC_LINKS, default=None)
 
 
-@_command(91, level=2)
+@_command(91, Feature.LINKS)
 class CopyTopic:
     """Create the local copy of a linked topic, or update its partition count and settings.
 
@@ -699,7 +700,7 @@ class CopyTopic:
     forks: tuple[tuple[int, int], ...] = ()
 
 
-@_command(92, level=2)
+@_command(92, Feature.LINKS)
 class ChangeCopy:
     """Change the state of a topic that a cluster link copies.
 
@@ -726,7 +727,7 @@ class ChangeCopy:
     cleaned: tuple[tuple[int, int], ...] = ()
 
 
-@_command(93, level=2)
+@_command(93, Feature.LINKS)
 class CutCopy:
     """Truncate all replicas of a partition when a cluster link is reversed.
 
@@ -752,7 +753,7 @@ class CutCopy:
 _Ranges = tuple[tuple[int, int], ...]
 
 
-@_command(94, level=4)
+@_command(94, Feature.ATOMIC_LINKS)
 class SetCheckpoint:
     """Replace the checkpoint of an atomic link; the last four fields are those of `Checkpoint`.
 
@@ -774,7 +775,7 @@ class SetCheckpoint:
     offsets: tuple[tuple[str, str, bytes, int, int, _Ranges, str, int], ...]
 
 
-@_command(95, level=4)
+@_command(95, Feature.ATOMIC_LINKS)
 class DropRecords:
     """Delete offset ranges from all replicas of a linked partition during a forced promotion.
 
@@ -854,7 +855,7 @@ def required_level(command: Command) -> int:
 
 
 def introduced_in(level: int) -> list[str]:
-    """List the commands and fields that a cluster version introduced, for the documentation."""
+    """List the commands and fields that a cluster version introduced."""
     kinds = [kind.__name__ for kind, since in LEVEL_OF.items() if since == level]
     return kinds + [
         f"{kind.__name__}.{each.name}"

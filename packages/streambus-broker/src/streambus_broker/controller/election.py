@@ -32,11 +32,6 @@ if TYPE_CHECKING:
     from streambus_broker.controller.records import PartitionRecord
 
 NO_LEADER = -1
-PROOF_LEVEL = 3
-"""The cluster level from which ISR members are distrusted after an unclean shutdown.
-
-`level_2` has the rules for lower levels.
-"""
 
 
 class Electable(NamedTuple):

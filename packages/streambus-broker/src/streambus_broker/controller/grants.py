@@ -19,6 +19,7 @@ from __future__ import annotations
 import re
 from typing import TYPE_CHECKING
 
+from streambus_broker.config.features import Feature
 from streambus_broker.errors import RefusedError
 from streambus_broker.security.principal import BROKER, USER_NAME_RULE, is_valid_user_name
 from streambus_protocol import ErrorCode, NamedTuple
@@ -56,8 +57,7 @@ ANY_TOPIC = "some topic"
 _INTERNAL_PREFIX = "__"
 """The prefix of internal topics; a grant covers them only if its pattern has this prefix."""
 _GRANTEE_NAME = re.compile(rf"(?:{ROLE})?[A-Za-z0-9._-]{{1,100}}")
-"""The names of roles, and those of users below `_USER_NAMES_LEVEL`."""
-_USER_NAMES_LEVEL = 5
+"""The names of roles, and those of users in a cluster without `Feature.FREE_USER_NAMES`."""
 _PATTERN = re.compile(r"[^\s*]{1,249}\*?|\*")
 
 
@@ -128,7 +128,7 @@ def check_user_name(name: str, level: int) -> None:
     problem = f"{name!r:.300} is not a valid user name"
     if not is_valid_user_name(name):
         raise RefusedError(ErrorCode.INVALID_REQUEST, f"{problem}: {USER_NAME_RULE}")
-    if level < _USER_NAMES_LEVEL and not is_valid_grantee(name):
+    if level < Feature.FREE_USER_NAMES.level and not is_valid_grantee(name):
         detail = f"{problem} before `streambus cluster upgrade --finalize`"
         raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
 

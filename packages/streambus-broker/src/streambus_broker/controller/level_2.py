@@ -16,8 +16,6 @@ if TYPE_CHECKING:
     from streambus_broker.controller.election import Electable
     from streambus_broker.controller.records import PartitionRecord
 
-LEVEL = 2
-
 
 def apply_registration(
     record: PartitionRecord, broker_id: int, electable: Electable, *, is_short: bool, is_new: bool

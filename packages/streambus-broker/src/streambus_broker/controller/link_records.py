@@ -29,8 +29,6 @@ REWINDING = "rewinding"
 STOPPED = "stopped"
 """Copying has stopped because the source's log no longer matches. An operator must intervene."""
 
-ATOMIC_LEVEL = 4
-"""The minimum cluster version at both ends of an atomic link, which never splits a transaction."""
 
 LOCAL_SETTINGS = THROTTLE_SETTINGS | {
     "min_insync_replicas",

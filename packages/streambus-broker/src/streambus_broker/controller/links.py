@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
+from streambus_broker.config.features import Feature
 from streambus_broker.config.table import KAFKA_PREFIX
 from streambus_broker.config.topics import MOVED_TO, is_extended
 from streambus_broker.controller import election, topics
@@ -32,12 +33,6 @@ if TYPE_CHECKING:
     from streambus_broker.controller import commands as c
     from streambus_broker.controller.records import TopicRecord
     from streambus_broker.controller.state import ClusterState
-
-_LINKS_LEVEL = 2
-"""The first cluster level that supports links.
-
-Below it, brokers must reject exactly the commands that releases without links reject.
-"""
 
 
 def set_link(state: ClusterState, command: c.SetLink) -> MetadataDelta:
@@ -185,7 +180,8 @@ def alter_topic(state: ClusterState, command: AlterTopic) -> MetadataDelta:
     changes, before = topics.alter(state, command), state.topic(command.name)
     copy, [after] = before.read_only_copy, changes.topics
     first, second = _moved_to(before), _moved_to(after)
-    if first and second not in ("", first) and state.cluster.level >= _LINKS_LEVEL:
+    # Below the level, brokers must reject exactly the commands that releases without links reject.
+    if first and second not in ("", first) and state.cluster.level >= Feature.LINKS.level:
         detail = f"topic {command.name!r} has moved to {first}: only one copy may be promoted"
         raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
     if copy is None:

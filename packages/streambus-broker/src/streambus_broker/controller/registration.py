@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from streambus_broker.config.features import Feature
 from streambus_broker.controller import cluster_version, election, level_2
 from streambus_broker.controller.brokers import NO_BROKER, BrokerRecord
 from streambus_broker.controller.state import MetadataDelta
@@ -67,7 +68,7 @@ def register(state: ClusterState, index: int, command: c.RegisterBroker) -> Meta
             return record
         if lost_records:
             record = election.with_in_sync(record, set(record.in_sync) - {broker.broker_id})
-        if state.cluster.level < election.PROOF_LEVEL:
+        if state.cluster.level < Feature.LOG_COMPARISON.level:
             is_short = record.partition_id in short_logs
             record = level_2.apply_registration(
                 record, broker.broker_id, electable, is_short=is_short, is_new=lost_disk

@@ -19,7 +19,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from streambus_broker.controller.commands import CreateTopic, SetReplicationFactor, level_of_field
+from streambus_broker.config.features import Feature
+from streambus_broker.controller.commands import SetReplicationFactor
 from streambus_broker.errors import RefusedError
 from streambus_protocol import COORDINATION_TOPIC, ErrorCode
 
@@ -33,7 +34,7 @@ _VOTERS_MIN = 3
 
 def will_grow(state: ClusterState) -> bool:
     """Whether a topic created now with the default replication factor gains replicas later."""
-    is_supported = state.cluster.level >= level_of_field(CreateTopic, "grows")
+    is_supported = state.cluster.level >= Feature.REPLICATION_GROWTH.level
     return is_supported and len(state.brokers) < _VOTERS_MIN
 
 

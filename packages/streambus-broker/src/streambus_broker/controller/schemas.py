@@ -22,8 +22,6 @@ if TYPE_CHECKING:
 
 BACKWARD = "BACKWARD"
 READWRITE = "READWRITE"
-CONFIGS_LEVEL = 5
-"""The cluster level from which `Schemas.configs` can be set."""
 ID_MAX = 2**31 - 1
 """The highest schema id: records store the id as a signed 32-bit integer."""
 _REFERENCE_BYTES = 100

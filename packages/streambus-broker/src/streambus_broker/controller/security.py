@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from streambus_broker.controller.acls import CLUSTER, TOPIC_WIDE_LEVEL, WILDCARD, Acl, Acls
+from streambus_broker.config.features import Feature
+from streambus_broker.controller.acls import CLUSTER, WILDCARD, Acl, Acls
 from streambus_broker.controller.grants import (
     Grant,
     apply_grant_changes,
@@ -55,7 +56,7 @@ def alter_acls(state: ClusterState, command: AlterAcls) -> MetadataDelta:
     acls = set(state.acls).difference(map(Acl._make, command.remove))
     added, topic_wide = list(map(Acl._make, command.add)), set(state.acls.topic_wide)
     acls.update(added)
-    if state.cluster.level >= TOPIC_WIDE_LEVEL:
+    if state.cluster.level >= Feature.TOPIC_WIDE_ACLS.level:
         topic_wide.update(acl for acl in added if acl.resource_type == CLUSTER)
     grants = state.grants
     for holder, *fields in command.remove_grants:

@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 from streambus_broker.config.broker import BrokerConfig
+from streambus_broker.config.features import Feature
 from streambus_broker.config.table import (
     check_settings,
     parse_setting,
@@ -17,7 +18,6 @@ from streambus_broker.config.table import (
     settings_of,
     unknown_key_error,
 )
-from streambus_broker.controller.commands import LEVEL_OF, ReportTopicDefaults
 from streambus_broker.controller.topic_defaults import BUILT_IN, PREFIX, SETTING_NAMES
 from streambus_broker.errors import RefusedError, SettingError
 from streambus_protocol import ClusterSetting, ErrorCode
@@ -104,7 +104,7 @@ def parse_cluster_settings(
 
 def level_of_setting(key: str) -> int:
     """The lowest cluster level at which all brokers apply this setting."""
-    return LEVEL_OF[ReportTopicDefaults] if key in _REPORTED_SETTINGS else 1
+    return Feature.AGREED_DEFAULTS.level if key in _REPORTED_SETTINGS else 1
 
 
 def parse_level(value: str | None) -> int:

@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Any, Self
 
 from streambus_broker.config.broker import BrokerConfig
 from streambus_broker.config.table import settings_of
-from streambus_broker.config.topics import EXTENDED_SETTINGS, SINGLE_TOPIC_SETTINGS, TopicSettings
+from streambus_broker.config.topics import FLAG_DEFAULTS, TopicSettings
 from streambus_protocol import NamedTuple
 
 if TYPE_CHECKING:
@@ -29,12 +29,8 @@ if TYPE_CHECKING:
 
 Value = int | str
 PREFIX = "default_"
-BUILT_IN: dict[str, Value] = {
-    key: default
-    for key, (_, default, _) in settings_of(TopicSettings).items()
-    if key not in SINGLE_TOPIC_SETTINGS | EXTENDED_SETTINGS
-}
-"""The topic settings that have a default, with the values used if no flag is set."""
+BUILT_IN: dict[str, Value] = FLAG_DEFAULTS
+"""The topic settings that have a flag, with the values used if no flag is set."""
 BROKER_SETTINGS: dict[str, Value] = {
     key: settings_of(BrokerConfig)[key][1]
     for key in ("default_partitions", "default_replication_factor", "group_retention_ms")

@@ -10,6 +10,7 @@ import re
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
+from streambus_broker.config.features import Feature
 from streambus_broker.controller import placement, reassignment
 from streambus_broker.controller.records import ClusterRecord, PartitionRecord, TopicRecord
 from streambus_broker.controller.setting_changes import check_expected
@@ -26,7 +27,6 @@ if TYPE_CHECKING:
 TOPIC_NAME_CHARACTERS_MAX = 249  # as in Kafka, so that migrated topics keep their names
 PARTITIONS_PER_TOPIC_MAX = 10_000
 _FIRST_EPOCH_MAX = 1 << 30  # half of the range of an epoch
-_DISK_RESERVE_LEVEL = 3  # from this cluster version on, brokers reserve free disk space
 _TOPIC_NAME = re.compile(r"[A-Za-z0-9._-]+")
 
 
@@ -173,7 +173,11 @@ def _new_partitions(
     """
     loads = state.broker_loads()
     lacks_majority = sum(each.able for each in loads) <= factor // 2
-    if lacks_majority and name == COORDINATION_TOPIC and state.cluster.level >= _DISK_RESERVE_LEVEL:
+    if (
+        lacks_majority
+        and name == COORDINATION_TOPIC
+        and state.cluster.level >= Feature.DISK_RESERVE.level
+    ):
         # Brokers with too little free space still write this topic, so that groups can keep
         # consuming.
         loads = [

@@ -21,8 +21,6 @@ if TYPE_CHECKING:
     Truncations = Mapping[int, tuple["Truncation", ...]]
     """The truncations of each partition, by partition id, sorted by epoch and offset."""
 
-TRUNCATIONS_LEVEL = 3
-
 
 class Truncation(NamedTuple):
     """One possible loss of committed records.

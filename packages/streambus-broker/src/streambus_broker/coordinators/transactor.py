@@ -12,6 +12,7 @@ import math
 from functools import partial
 from typing import TYPE_CHECKING
 
+from streambus_broker.config.features import Feature
 from streambus_broker.controller.acl_checks import is_allowed
 from streambus_broker.controller.grants import ANY_TOPIC
 from streambus_broker.coordinators import recovery
@@ -180,7 +181,11 @@ class TransactionCoordinator:
             offset_entries = recovery.clamp_commits(offsets.entries, self._node.state.truncations)
             entries += self._coordinator.discard_pending_offsets(name, offset_entries, moved)
             entries = claims.mark_transactional(group, name, entries)
-        if entries and commit and self._node.state.cluster.level >= reservation.LEVEL:
+        if (
+            entries
+            and commit
+            and self._node.state.cluster.level >= Feature.RESERVED_TRANSACTIONS.level
+        ):
             now_s = self._node.loop.time()
             entries += self._reservations.reserve(self.known, request.transaction_id, now_s, now_ms)
         self._store(entries, owner)

@@ -3,7 +3,7 @@
 ACLs are stored as written (`controller.acls`). Grants, StreamBus's native permissions, are listed
 and deleted as their equivalent ACLs. For example, ``manage`` means Create, Delete and Alter.
 
-While the cluster's feature level is below `ACL_LEVEL`, the metadata cannot hold ACLs. A request is
+While the cluster lacks `Feature.ACLS`, the metadata cannot hold ACLs. A request is
 then translated into grants, or refused as a whole if that is impossible.
 """
 
@@ -23,7 +23,6 @@ if TYPE_CHECKING:
     from streambus_broker.controller.state import ClusterState
     from streambus_broker.security.principal import Principal
 
-ACL_LEVEL = 3
 _ANY, _MATCH = 1, 2
 _KINDS = {"topic": a.TOPIC, "group": a.GROUP, "transaction": a.TRANSACTION, "user": a.USER}
 _TYPES = {number: kind for kind, number in _KINDS.items() if kind != "user"}
@@ -198,7 +197,7 @@ def _source_acls(grant: Grant, held: Sequence[Grant], parts: set[Acl]) -> Iterat
 
 
 def acls_to_grants(acls: Iterable[Acl]) -> GrantTranslation:
-    """Translate ACLs into StreamBus grants, for a cluster too old to store ACLs (`ACL_LEVEL`)."""
+    """Translate ACLs into StreamBus grants, for a cluster that lacks `Feature.ACLS`."""
     refused: dict[int, str] = {}
     by_resource: dict[tuple[str, int, str], dict[int, int]] = {}
     for index, acl in enumerate(acls):

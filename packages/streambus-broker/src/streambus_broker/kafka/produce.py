@@ -8,8 +8,8 @@ from time import thread_time
 from typing import TYPE_CHECKING, Any
 from weakref import WeakKeyDictionary
 
+from streambus_broker.config.features import Feature
 from streambus_broker.config.table import HOUR_MS, MIB
-from streambus_broker.config.topics import EXTENDED_LEVEL
 from streambus_broker.controller.acl_checks import is_allowed
 from streambus_broker.errors import RefusedError
 from streambus_broker.kafka.first_batches import PendingFirstBatches, ProducerPartition
@@ -317,7 +317,8 @@ class ProduceCall(OrderedCall):
         now_ms = node.arrival_ms()
         if (
             header.max_timestamp_ms > now_ms + _AHEAD_MS_MAX
-            and node.state.cluster.level >= EXTENDED_LEVEL  # below, the limit could not be lifted
+            and node.state.cluster.level
+            >= Feature.EXTENDED_SETTINGS.level  # below, the limit could not be lifted
             and node.is_unset(log.topic, _AHEAD_KEY)
         ):
             settings = settings.overridden({_AHEAD_KEY: _AHEAD_MS_MAX})

@@ -10,9 +10,10 @@ from __future__ import annotations
 from enum import IntEnum
 from typing import TYPE_CHECKING
 
+from streambus_broker.config.features import Feature
 from streambus_broker.config.scoped import BROKER, DEFAULT_PREFIX, GROUP, level_of_scoped_key
 from streambus_broker.config.table import KAFKA_PREFIX, format_setting, settings_of
-from streambus_broker.config.topics import EXTENDED_LEVEL, TopicSettings, is_extended
+from streambus_broker.config.topics import TopicSettings, is_extended
 from streambus_broker.errors import RefusedError
 from streambus_protocol import ErrorCode, NamedTuple
 from streambus_protocol.kafka.errors import KafkaSettingError
@@ -145,12 +146,12 @@ def to_native(
         elif text is not None or name in settings_of(TopicSettings):
             raise RefusedError(ErrorCode.INVALID_CONFIG, _unknown(scope, name[:100]))
     if scope != TOPIC:  # AlterConfigs also resets the settings that this level cannot have
-        known = max(level, EXTENDED_LEVEL)
+        known = max(level, Feature.EXTENDED_SETTINGS.level)
         return {
             k: v for k, v in changes.items() if v is not None or level_of_scoped_key(k) <= known
         }
     _check_compaction_lags(stored, changes)
-    if level < EXTENDED_LEVEL:
+    if level < Feature.EXTENDED_SETTINGS.level:
         return {key: text for key, text in changes.items() if not _was_ignored(key, text)}
     return changes
 

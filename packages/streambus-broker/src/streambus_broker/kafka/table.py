@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from streambus_broker.config.topics import QUEUES_LEVEL
+from streambus_broker.config.features import Feature
 from streambus_broker.kafka.admin.abort_transaction import WriteTxnMarkers
 from streambus_broker.kafka.admin.acl_requests import CreateAcls, DeleteAcls, DescribeAcls
 from streambus_broker.kafka.admin.client_quotas import AlterQuotas, DescribeQuotas
@@ -237,7 +237,7 @@ _WITHOUT_QUEUES = _VERSIONS._replace(
 
 
 def api_versions_response(
-    version: int, level: int = QUEUES_LEVEL
+    version: int, level: int = Feature.QUEUES.level
 ) -> tuple[ApiVersionsResponse, int]:
     """Return the supported versions, and the version in which to encode them.
 
@@ -245,7 +245,7 @@ def api_versions_response(
     ``level`` of queues, their feature is supported but not finalized.
     """
     if 0 <= version <= _API_VERSIONS_MAX:
-        return _VERSIONS if level >= QUEUES_LEVEL else _WITHOUT_QUEUES, version
+        return _VERSIONS if level >= Feature.QUEUES.level else _WITHOUT_QUEUES, version
     code = KafkaErrorCode.UNSUPPORTED_VERSION
     return ApiVersionsResponse(code, (ApiVersion(API_VERSIONS, 0, _API_VERSIONS_MAX),)), 0
 

@@ -12,8 +12,8 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 from urllib.parse import quote
 
+from streambus_broker.config.features import Feature
 from streambus_broker.controller.commands import ChangeSchemas
-from streambus_broker.controller.schemas import CONFIGS_LEVEL
 from streambus_broker.errors import RefusedError, SchemaError
 from streambus_broker.links.schema_plan import (
     find_local_version,
@@ -134,7 +134,10 @@ class SchemaCopier:
             rule = after.compatibility or rules.get("compatibilityLevel", "")
             subjects = {subject: after._replace(compatibility=rule)}
             change = replace(change, revision=revision, subjects=subjects, next_id=0)
-            if self._node.state.cluster.level >= CONFIGS_LEVEL and subject not in schemas.configs:
+            if (
+                self._node.state.cluster.level >= Feature.SCHEMA_CONFIGS.level
+                and subject not in schemas.configs
+            ):
                 fields = config.parse_update({key: rules.get(key) for key in config.FIELDS})
                 change = changes.update_config(schemas, change, subject, fields)
             if await self._node.propose(change):

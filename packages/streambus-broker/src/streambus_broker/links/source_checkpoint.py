@@ -17,7 +17,7 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING
 
-from streambus_broker.controller.link_records import ATOMIC_LEVEL
+from streambus_broker.config.features import Feature
 from streambus_broker.errors import RefusedError
 from streambus_broker.links.header_scan import RangeCollector, scan_headers
 from streambus_broker.links.local import await_all
@@ -73,8 +73,8 @@ class SourceCheckpoints:
         """
         await self._local.catch_up()
         node = self._node
-        if node.state.cluster.level < ATOMIC_LEVEL:
-            detail = f"an atomic link needs a source at level {ATOMIC_LEVEL}: finalize its upgrade"
+        if node.state.cluster.level < (needed := Feature.ATOMIC_LINKS.level):
+            detail = f"an atomic link needs a source at level {needed}: finalize its upgrade"
             raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
         topics = tuple(filter(is_linked, node.state.topics))
         if not topics:

@@ -5,7 +5,8 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from streambus_broker.controller.commands import LEVEL_OF, ReportTopicDefaults
+from streambus_broker.config.features import Feature
+from streambus_broker.controller.commands import ReportTopicDefaults
 from streambus_broker.controller.topic_defaults import SETTING_NAMES, Value, effective_defaults
 from streambus_broker.errors import RefusedError, UncertainError
 
@@ -33,7 +34,7 @@ class DefaultsReporter:
     async def check(self) -> float | None:
         """Publish the settings if the metadata lacks them; return seconds until the next check."""
         node, me = self._node, self._node.registration
-        if me is None or node.state.cluster.level < LEVEL_OF[ReportTopicDefaults]:
+        if me is None or node.state.cluster.level < Feature.AGREED_DEFAULTS.level:
             return _IDLE_INTERVAL_S
         flags, timeout_ms = node.local_defaults, node.config.broker_timeout_ms
         reported = node.state.topic_defaults.reports.get(me.broker_id)

@@ -11,8 +11,9 @@ import asyncio
 import contextlib
 from typing import TYPE_CHECKING
 
+from streambus_broker.config.features import Feature
 from streambus_broker.controller.commands import ElectByLogs
-from streambus_broker.controller.election import NO_LEADER, PROOF_LEVEL, LogEnd, choose_leader
+from streambus_broker.controller.election import NO_LEADER, LogEnd, choose_leader
 from streambus_broker.controller.state import PartitionRef
 from streambus_broker.errors import RefusedError, UncertainError
 from streambus_broker.liveness.control import REQUEST_TIMEOUT_S
@@ -151,7 +152,7 @@ async def report_log_ends(
     if node.storage.is_final:
         return ReplicaEndsResponse(ErrorCode.STORAGE_FAILED, str(node.storage.error), (), ())
     if node.registration is None and (
-        node.state.cluster.level >= PROOF_LEVEL or node.stamps.is_older_copy
+        node.state.cluster.level >= Feature.LOG_COMPARISON.level or node.stamps.is_older_copy
     ):
         # This broker may still report lost records when it registers. At level 2, others need
         # its response before they can register.

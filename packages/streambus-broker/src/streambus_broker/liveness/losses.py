@@ -13,8 +13,8 @@ import contextlib
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
-from streambus_broker.controller import level_2
-from streambus_broker.controller.election import PROOF_LEVEL, LogEnd, is_complete
+from streambus_broker.config.features import Feature
+from streambus_broker.controller.election import LogEnd, is_complete
 from streambus_broker.errors import RefusedError
 from streambus_broker.liveness.control import REQUEST_TIMEOUT_S
 from streambus_broker.liveness.log_comparison import collect_logs, replica_log_end
@@ -57,11 +57,11 @@ async def add_recovery_info(
     if node.is_caught_up:
         return command  # the same process registers again
     node.repaired.expand(node.replicas)
-    if not is_only_member and level >= level_2.LEVEL and _has_lost_records(node):
+    if not is_only_member and level >= Feature.LOSS_REPORTS.level and _has_lost_records(node):
         command = replace(command, is_older_copy=True)
-    elif level == level_2.LEVEL:
+    elif level == Feature.LOSS_REPORTS.level:
         command = replace(command, short_logs=await _compare_own_logs(node, quorum))
-    if level < PROOF_LEVEL:
+    if level < Feature.LOG_COMPARISON.level:
         return command
     if is_only_member:
         repaired = sorted(node.repaired.ids & node.replicas.keys())
@@ -138,7 +138,7 @@ async def _compare_own_logs(node: Node, quorum: MetadataQuorum) -> tuple[int, ..
 def _has_crashed(node: Node) -> bool:
     """Whether the previous process should have left a clean-shutdown marker, and did not."""
     previous = node.state.brokers[node.config.node_id]
-    if previous.level_max < PROOF_LEVEL:
+    if previous.level_max < Feature.LOG_COMPARISON.level:
         return False  # that release writes no marker, but stamps its directory every ten seconds
     with contextlib.suppress(StorageError):
         return node.store.tree.get(CLEAN_SHUTDOWN_KEY) != previous.incarnation

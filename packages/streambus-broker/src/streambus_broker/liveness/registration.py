@@ -11,8 +11,8 @@ import contextlib
 import math
 from typing import TYPE_CHECKING
 
+from streambus_broker.config.features import Feature
 from streambus_broker.controller import commands as c
-from streambus_broker.controller import level_2
 from streambus_broker.controller.describe import ACTIVE_STATES
 from streambus_broker.controller.lease import CONTROLLER_LEASE_FRACTION, Lease
 from streambus_broker.errors import BrokerError, RefusedError, UncertainError
@@ -284,7 +284,7 @@ class Registration:
         quorum.update_peer_addresses()
         node.cluster_logger.info("register", "broker registered", epoch=epoch)
         # At level 2, a registration cannot include the directory's new stamp.
-        if command.is_older_copy or node.state.cluster.level == level_2.LEVEL:
+        if command.is_older_copy or node.state.cluster.level == Feature.LOSS_REPORTS.level:
             node.stamps.pause_fetching(*node.replicas)
 
     async def _keepalive(self) -> None:

@@ -5,7 +5,7 @@ that in a *mark*. A mark takes no offset: it is stored beside the log, attached 
 offset at that time. It is committed, or truncated, together with that offset. Every replica applies
 the committed marks. So replicas converge, although they compact independently.
 
-Below cluster level `MARKS_BESIDE_LOG_LEVEL`, a mark is instead appended to the log as a control
+Without `Feature.MARKS_BESIDE_LOG`, a mark is instead appended to the log as a control
 batch (``docs/formats/batch.md``), because earlier releases look for it there.
 
 A mark specifies two things:
@@ -47,7 +47,6 @@ _HISTORY_PARTS = 16
 This keeps the stored history small, and retains tombstones for at most one extra interval.
 """
 
-MARKS_BESIDE_LOG_LEVEL = 5
 DIRTY_BYTES_MIN = 16 * 1024
 DIRTY_RATIO_MIN = 0.15
 """A log is compacted when its new bytes reach this share of its compacted bytes."""

@@ -14,8 +14,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from streambus_broker.config.features import Feature
 from streambus_broker.log.compaction import (
-    MARKS_BESIDE_LOG_LEVEL,
     CompactionExtent,
     CompactionMark,
     encode_mark,
@@ -46,7 +46,7 @@ def publish_mark(node: Node, replica: Replica, mark: CompactionMark) -> None:
     """
     _, stored = require_leader(node, replica)
     log = stored.log
-    if node.state.cluster.level < MARKS_BESIDE_LOG_LEVEL:
+    if node.state.cluster.level < Feature.MARKS_BESIDE_LOG.level:
         producers = log.producers.encode(log.next_offset)
         append_internal(node, replica, encode_mark(mark, producers, max(0, log.max_timestamp_ms)))
         return
@@ -61,7 +61,10 @@ def compact_to(node: Node, replica: Replica, extent: CompactionExtent) -> None:
     Does nothing while a mark would take an offset.
     """
     log = replica.stored.log
-    if log.compaction.extent.covers(extent) or node.state.cluster.level < MARKS_BESIDE_LOG_LEVEL:
+    if (
+        log.compaction.extent.covers(extent)
+        or node.state.cluster.level < Feature.MARKS_BESIDE_LOG.level
+    ):
         return
     last = log.compaction.last_mark
     clean_to, forget_to = extent.union(last.extent)

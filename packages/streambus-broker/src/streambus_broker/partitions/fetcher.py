@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING
 
-from streambus_broker.controller import level_2
+from streambus_broker.config.features import Feature
 from streambus_broker.controller.election import min_in_sync_of
 from streambus_broker.controller.truncations import first_lost_offset
 from streambus_broker.network.peers import PeerConnection, PeerError, connect
@@ -293,7 +293,7 @@ class Fetcher:
                     end = stored.epochs.truncation_offset(leader_end, log.next_offset)
                     drops_epoch = leader_end.epoch < stored.epochs.latest
                     self._truncate(replica, end)
-                    if drops_epoch and node.state.cluster.level >= level_2.LEVEL:
+                    if drops_epoch and node.state.cluster.level >= Feature.LOSS_REPORTS.level:
                         self.remove_partition(action.partition_id)
                         node.stamps.pause_fetching(action.partition_id)
                 case TruncateFully(_, offset):

@@ -25,10 +25,11 @@ from functools import partial
 from itertools import groupby
 from typing import TYPE_CHECKING, Any
 
+from streambus_broker.config.features import Feature
 from streambus_broker.config.topics import restrict_to_level
 from streambus_broker.controller import topic_defaults
 from streambus_broker.controller.common_time import ClusterClock
-from streambus_broker.controller.election import PROOF_LEVEL, min_in_sync_of
+from streambus_broker.controller.election import min_in_sync_of
 from streambus_broker.controller.lease import NEVER_S
 from streambus_broker.controller.settings import REPLICATION_FACTOR_MAX, effective_value
 from streambus_broker.errors import RefusedError
@@ -653,7 +654,7 @@ class Node:
         cluster = self.state.cluster
         unknown = self.store.partition_ids(self.replicas)
         unknown = [each for each in unknown if not cluster.has_skipped(each)]
-        if cluster.level >= PROOF_LEVEL:
+        if cluster.level >= Feature.LOG_COMPARISON.level:
             unknown = list(filter(cluster.has_allocated, unknown))
         if unknown:
             self.cluster_logger.info("reclaim", "records of other brokers' partitions removed",

@@ -10,6 +10,7 @@ import hashlib
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
+from streambus_broker.config.features import Feature
 from streambus_broker.controller.backup import EPOCH_MARGIN, PRODUCER_ID_MARGIN, SCHEMA_ID_MARGIN
 from streambus_broker.controller.brokers import NO_BROKER
 from streambus_broker.controller.commands import LEVEL_MAX, LEVEL_MIN
@@ -17,7 +18,7 @@ from streambus_broker.controller.election import NO_LEADER
 from streambus_broker.controller.records import PartitionRecord
 from streambus_broker.controller.replication_growth import will_grow
 from streambus_broker.controller.topic_defaults import effective_defaults
-from streambus_broker.controller.truncations import TRUNCATIONS_LEVEL, with_truncations
+from streambus_broker.controller.truncations import with_truncations
 from streambus_broker.controller.votes import VOTERS_MIN
 from streambus_broker.errors import RecoveryError
 from streambus_broker.network.lineage import successor_of
@@ -108,7 +109,7 @@ def make_plan(given: Iterable[Survey]) -> RecoveryPlan:
     state.topics = {
         name: _reassign_topic(state, topic, choices) for name, topic in state.topics.items()
     }
-    if state.cluster.level >= TRUNCATIONS_LEVEL:
+    if state.cluster.level >= Feature.TRUNCATIONS.level:
         truncation_offsets = {
             key: each.log.end_offset
             for key, each in choices.items()

@@ -6,18 +6,17 @@ import asyncio
 from functools import partial
 from typing import TYPE_CHECKING
 
+from streambus_broker.config.features import Feature
 from streambus_broker.controller import broker_replacement, replication_growth, state_machine
 from streambus_broker.controller import commands as c
 from streambus_broker.controller.acl_checks import check_not_denied
 from streambus_broker.controller.balancer import rebalance
-from streambus_broker.controller.commands import level_of_field
 from streambus_broker.controller.settings import (
     LEVEL,
     list_effective_settings,
     parse_cluster_settings,
     parse_level,
 )
-from streambus_broker.controller.truncations import TRUNCATIONS_LEVEL
 from streambus_broker.errors import RefusedError
 from streambus_broker.network.calls import run_in_thread
 from streambus_broker.network.peers import PeerError
@@ -66,7 +65,6 @@ _RESTART_S = 5.0
 """The timeout for a broker to acknowledge a restart request."""
 _PROBE_S = 1.0
 """The timeout for a broker to respond to a liveness probe."""
-_RANKING_LEVEL = level_of_field(c.ElectLeaders, "fullest")
 
 
 def _stable_assignments(state: ClusterState) -> dict[tuple[str, int], tuple[int, ...]]:
@@ -265,12 +263,16 @@ class OperationsApi:
         node, unclean = self._node, request.unclean
         best_replicas: dict[tuple[str, int, int], int] = {}
         try:
-            if unclean and node.state.cluster.level >= _RANKING_LEVEL:
+            if unclean and node.state.cluster.level >= Feature.RANKED_ELECTIONS.level:
                 await self._quorum.catch_up(LISTING_CATCH_UP_S)
                 link_to = self._quorum.transport.wait_for_connection
                 best_replicas = await find_best_replicas(node, link_to, partitions)
                 unclean = bool(best_replicas)
-            ends = best_replicas.values() if node.state.cluster.level >= TRUNCATIONS_LEVEL else ()
+            ends = (
+                best_replicas.values()
+                if node.state.cluster.level >= Feature.TRUNCATIONS.level
+                else ()
+            )
             elected, warnings = await self._quorum.propose_with_warnings(
                 c.ElectLeaders(partitions, unclean, tuple(best_replicas), tuple(ends))
             )

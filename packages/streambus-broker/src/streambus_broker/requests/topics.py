@@ -11,13 +11,10 @@ from contextlib import closing
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, TypeVar
 
+from streambus_broker.config.features import Feature
 from streambus_broker.config.table import KAFKA_PREFIX, format_setting, settings_of
-from streambus_broker.config.topics import (
-    EXTENDED_LEVEL,
-    level_of_key,
-    parse_topic_settings,
-)
 from streambus_broker.config.topics import TopicSettings as EffectiveSettings
+from streambus_broker.config.topics import level_of_key, parse_topic_settings
 from streambus_broker.controller import state_machine
 from streambus_broker.controller.commands import AlterTopic, CreateTopic, DeleteTopic
 from streambus_broker.controller.replication_growth import will_grow
@@ -176,7 +173,7 @@ class TopicsApi:
         """
         state = self._node.state
         planned = state_machine.plan(state, command)
-        if state.cluster.level < EXTENDED_LEVEL and len(state.brokers) == 1:
+        if state.cluster.level < Feature.EXTENDED_SETTINGS.level and len(state.brokers) == 1:
             command = replace(command, assignments=())  # there is only one valid assignment
         check_level(state, command)
         if _DELAY_KEYS.intersection((*command.overrides, *getattr(command, "reset", ()))):

@@ -13,8 +13,8 @@ import json
 import math
 from typing import TYPE_CHECKING, Any
 
+from streambus_broker.config.features import Feature
 from streambus_broker.controller.commands import ChangeSchemas
-from streambus_broker.controller.schemas import CONFIGS_LEVEL
 from streambus_broker.errors import SchemaError
 from streambus_broker.schemas import changes, config, contents, inheritance
 from streambus_broker.schemas.contents import KINDS, LATEST, parse_schema_request
@@ -425,9 +425,9 @@ class _RequestHandler:
         if not (isinstance(found, str) and found) and not (found is None and fields):
             code = 42203 if key == "compatibility" else 42204
             raise SchemaError(code, f"{key} is missing: pass it as a string")
-        if self._registry.node.state.cluster.level < CONFIGS_LEVEL:
+        if self._registry.node.state.cluster.level < (needed := Feature.SCHEMA_CONFIGS.level):
             if refused := [name for name, each in fields.items() if each]:
-                detail = f"needs cluster level {CONFIGS_LEVEL}: finish the upgrade first"
+                detail = f"needs cluster level {needed}: finish the upgrade first"
                 raise SchemaError(config.INVALID_CONFIG, f"{', '.join(refused)}: {detail}")
             fields = {}
         return found.upper() if found else None, fields

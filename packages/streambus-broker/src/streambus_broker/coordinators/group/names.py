@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from streambus_broker.config.features import Feature
 from streambus_broker.errors import RefusedError
 from streambus_protocol import ErrorCode
 
@@ -18,9 +19,8 @@ if TYPE_CHECKING:
 
 NAME_BYTES_MAX = 32_767
 """The longest string of Kafka's protocol."""
-_LONG_NAMES_LEVEL = 5
 _EARLIER_CHARACTERS_MAX = 249
-"""Releases below `_LONG_NAMES_LEVEL` cannot take over a group with a longer name."""
+"""Releases without `Feature.LONG_GROUP_NAMES` cannot take over a group with a longer name."""
 _SHORT_NAME_BYTES = 1_000
 _KEY_BYTES_MAX = 4 * 1024 * 1024
 
@@ -36,11 +36,11 @@ def check_name(name: str, level: int) -> None:
             ErrorCode.INVALID_REQUEST,
             f"a group name needs 1 to {NAME_BYTES_MAX} bytes of printable text, not {name[:300]!r}",
         )
-    if len(name) > _EARLIER_CHARACTERS_MAX and level < _LONG_NAMES_LEVEL:
+    if len(name) > _EARLIER_CHARACTERS_MAX and level < Feature.LONG_GROUP_NAMES.level:
         raise RefusedError(
             ErrorCode.INVALID_REQUEST,
             f"a group name of more than {_EARLIER_CHARACTERS_MAX} characters requires cluster level"
-            f" {_LONG_NAMES_LEVEL}: use a shorter name, or finalize the upgrade",
+            f" {Feature.LONG_GROUP_NAMES.level}: use a shorter name, or finalize the upgrade",
         )
 
 

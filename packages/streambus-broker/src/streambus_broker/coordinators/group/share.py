@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from streambus_broker.config.topics import QUEUES_LEVEL
+from streambus_broker.config.features import Feature
 from streambus_broker.coordinators.entries import (
     SHARE_TYPES,
     Entry,
@@ -45,10 +45,10 @@ _RESPONSE_PAGES_MAX = 2_000
 
 def check_level(level: int) -> None:
     """Refuse queues while an earlier release, which would drop their entries, may be running."""
-    if level < QUEUES_LEVEL:
+    if level < (needed := Feature.QUEUES.level):
         raise RefusedError(
             ErrorCode.UNSUPPORTED_VERSION,
-            f"queues require cluster level {QUEUES_LEVEL}, but the cluster is at level {level}:"
+            f"queues require cluster level {needed}, but the cluster is at level {level}:"
             " run `streambus cluster upgrade --finalize` when every broker has the new release",
         )
 

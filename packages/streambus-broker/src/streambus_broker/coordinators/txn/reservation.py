@@ -28,8 +28,6 @@ if TYPE_CHECKING:
     from streambus_broker.coordinators.entries import Participant
     from streambus_broker.coordinators.txn.state import Transactions
 
-LEVEL = 2
-"""The first cluster version in which every broker supports reserved transactions."""
 BUSY_S = 0.5
 """A producer that commits twice within this time has its next transaction opened in advance.
 

@@ -17,7 +17,7 @@ from functools import partial
 from itertools import repeat
 from typing import TYPE_CHECKING, Any
 
-from streambus_broker.controller.commands import LEVEL_MAX
+from streambus_broker.config.features import Feature
 from streambus_broker.controller.links import check_not_mirror
 from streambus_broker.coordinators.entries import State
 from streambus_broker.coordinators.txn.hanging import HangingTransactions
@@ -146,7 +146,7 @@ class WriteTxnMarkers(ClusterHandler):
         link = coordinators.markers.transport.link(leader)
         if link is None:
             raise RefusedError(ErrorCode.NOT_LEADER, "the transaction has no coordinator")
-        if self.node.state.brokers[leader].level_max < LEVEL_MAX:  # it may lack these checks
+        if self.node.state.brokers[leader].level_max < Feature.CHECKED_ABORTS.level:
             raise RefusedError(ErrorCode.UNSUPPORTED_VERSION, f"upgrade broker {leader} first")
         await link.request(request, AbortTransactionResponse, _TIMEOUT_S)
 

@@ -10,13 +10,13 @@ from functools import partial
 from itertools import groupby
 from typing import TYPE_CHECKING, Any
 
+from streambus_broker.config.features import Feature
 from streambus_broker.controller.acl_checks import is_allowed
 from streambus_broker.controller.acls import Acl, check_acls
 from streambus_broker.controller.commands import AlterAcls, AlterGrants
 from streambus_broker.controller.grants import ADMIN
 from streambus_broker.errors import RefusedError, UncertainError
 from streambus_broker.kafka.acls import (
-    ACL_LEVEL,
     Deletion,
     Filter,
     acls_to_grants,
@@ -60,7 +60,7 @@ class _AclRequest(DirectHandler):
     @property
     def stores_acls(self) -> bool:
         """Whether every broker of the cluster evaluates ACLs."""
-        return self.node.state.cluster.level >= ACL_LEVEL
+        return self.node.state.cluster.level >= Feature.ACLS.level
 
     async def run_audited(
         self,

@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from streambus_broker.config.broker import BrokerConfig
+from streambus_broker.config.features import Feature
 from streambus_broker.config.scoped import ALL_BROKERS, BROKER, DEFAULT_PREFIX, GROUP, TABLES
 from streambus_broker.config.table import (
     DAY_MS,
@@ -16,7 +17,7 @@ from streambus_broker.config.table import (
     format_setting,
     settings_of,
 )
-from streambus_broker.config.topics import EXTENDED_LEVEL, TopicSettings
+from streambus_broker.config.topics import TopicSettings
 from streambus_broker.controller.setting_changes import stored_values
 from streambus_broker.controller.topic_defaults import BUILT_IN
 from streambus_broker.coordinators.txn.state import KEEP_NAME_MS
@@ -120,7 +121,9 @@ class ConfigEntries:
             for key, built_in in BUILT_IN.items()
             if node.defaults[key] != built_in and DEFAULT_PREFIX + key not in self._shared
         }
-        if node.state.cluster.level < EXTENDED_LEVEL:  # Kafka's default is not enforced yet
+        if (
+            node.state.cluster.level < Feature.EXTENDED_SETTINGS.level
+        ):  # Kafka's default is not enforced yet
             self._static[DEFAULT_PREFIX + "timestamp_after_ms_max"] = -1
         self._unset = {
             name: _entry(TOPIC, each, self._broker_synonyms(each.synonym))

@@ -6,8 +6,8 @@ from collections import Counter
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
+from streambus_broker.config.features import Feature
 from streambus_broker.config.scoped import ALL_BROKERS, BROKER, DEFAULT_PREFIX, GROUP
-from streambus_broker.config.topics import EXTENDED_LEVEL
 from streambus_broker.controller.acl_checks import denying_acl, is_allowed
 from streambus_broker.controller.setting_changes import check_name, stored_values
 from streambus_broker.controller.topics import check_topic_name
@@ -199,7 +199,7 @@ class IncrementalAlterConfigsTranslation(DirectHandler):
     def _edited_lists(self, resource: Any) -> ExpectedSettings:
         """The stored values from which APPEND and SUBTRACT compute the new ones."""
         scope = SCOPES.get(resource.resource_type)
-        if scope is None or self.node.state.cluster.level < EXTENDED_LEVEL:
+        if scope is None or self.node.state.cluster.level < Feature.EXTENDED_SETTINGS.level:
             return ()
         keys = (
             setting.prefix + setting.definition.native

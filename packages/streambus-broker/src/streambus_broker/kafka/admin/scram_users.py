@@ -10,7 +10,8 @@ from collections import Counter
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from streambus_broker.controller.commands import LEVEL_OF, AlterCredentials
+from streambus_broker.config.features import Feature
+from streambus_broker.controller.commands import AlterCredentials
 from streambus_broker.controller.users import as_set_password
 from streambus_broker.errors import RefusedError, UncertainError
 from streambus_broker.kafka.group.classic_requests import DirectHandler
@@ -171,7 +172,7 @@ class AlterScramUsers(DirectHandler):
         )
         state = self.node.state
         # Only the state machine merges concurrent changes of a user's two mechanisms correctly.
-        is_supported = state.cluster.level >= LEVEL_OF[AlterCredentials]
+        is_supported = state.cluster.level >= Feature.SCRAM_CREDENTIALS.level
         await self.node.propose(command if is_supported else as_set_password(state.users, command))
 
     def error_response(self, code: KafkaErrorCode) -> Any:

@@ -59,8 +59,6 @@ if TYPE_CHECKING:
     from streambus_broker.kafka.group.classic import ClassicGroup, JoinRequest
     from streambus_broker.kafka.group.member_assignment import Partition
 
-LEVEL = 5
-"""The first cluster level at which every coordinator understands `ClassicState`."""
 _STOCK_ASSIGNORS = frozenset({"range", "roundrobin", "sticky", "cooperative-sticky"})
 """These assignors work without the user data that some clients add to their assignments."""
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 from weakref import WeakKeyDictionary
 
+from streambus_broker.config.features import Feature
 from streambus_broker.controller.commands import TakeProducerIds
 from streambus_broker.coordinators.entries import SERVER_ASSIGNED
 from streambus_broker.coordinators.group.classic import assigned_partitions
@@ -258,8 +259,8 @@ class KafkaGroups:
         Raises:
             RefusedError: Another broker could not take the group over; clients retry.
         """
-        if self._node.state.cluster.level < mixed.LEVEL:
-            detail = f"members of both group protocols need cluster version {mixed.LEVEL}"
+        if self._node.state.cluster.level < (needed := Feature.MIXED_GROUPS.level):
+            detail = f"members of both group protocols need cluster version {needed}"
             raise RefusedError(ErrorCode.OFFSET_NOT_AVAILABLE, detail)
 
     def upgrade(self, group: KafkaGroup) -> KafkaGroup:
