@@ -12,12 +12,13 @@ import sys
 from typing import NamedTuple
 
 from bench.report import RESULTS
-from bench.workloads.results import SUSTAINABLE
 from bench.workloads.shapes import SHAPES
 
 UTILISATION = 0.6
 """Share of a broker's time that the load may take while one other broker is down."""
 DISK_FILL = 0.7
+CLIENTS = {"kafka": "listener", "native": "native"}
+"""The workloads' system for each value of ``--client``."""
 _DAY_S = 86_400
 
 
@@ -49,8 +50,8 @@ class Speeds(NamedTuple):
 
     Attributes:
         request_s: Time for one acknowledged request, without the disk's sync.
-        records_per_s: Records written plus records read, at the service shape's sustainable rate.
-        bytes_per_s: Bytes written plus bytes read, at the keyed shape's sustainable rate.
+        records_per_s: Records written plus records read, per second of broker CPU.
+        bytes_per_s: Bytes written plus bytes read, per second of broker CPU.
         rebuild_bytes_per_s: Copying to an empty follower.
         restore_bytes_per_s: Restoring from a backup.
     """
@@ -62,26 +63,24 @@ class Speeds(NamedTuple):
     restore_bytes_per_s: float
 
 
-def load_speeds() -> Speeds:
-    """Read the speeds from ``bench/results``."""
+def load_speeds(client: str) -> Speeds:
+    """Read the speeds with one of `CLIENTS` from ``bench/results``."""
 
     def figure(suite: str, what: str, field: str = "figure") -> float:
         rows = json.loads((RESULTS / f"{suite}.json").read_text(encoding="utf-8"))["rows"]
         wanted = [row for row in rows if field == "figure" or row["baseline_name"] == "one broker"]
         return float(next(row[field] for row in wanted if row["what"].startswith(what)))
 
-    def records_per_s(shape: str) -> float:
-        clients = ("listener", "native")
-        rate = min(figure("workloads", f"{shape}: {each}: {SUSTAINABLE}") for each in clients)
-        if not rate:
-            sys.exit(f"no rate passed; run: hatch run bench workloads --search {shape} --record")
-        return rate * (1 + SHAPES[shape].groups)
+    # The shape with the highest rate: at lower rates, smaller batches use up the spare CPU.
+    shape, prefix = SHAPES["keyed"], f"keyed: {CLIENTS[client]}"
+    handled_per_s = figure("workloads", f"{prefix}: delivered") * (1 + shape.groups)
+    records_per_s = handled_per_s / figure("workloads", f"{prefix}: broker CPU")
 
     return Speeds(
         figure("cluster", "send, acks=all, 3 replicas, unsynced (in memory), p50", "baseline")
         / 1e3,
-        records_per_s("service"),
-        records_per_s("keyed") * SHAPES["keyed"].mean_bytes,
+        records_per_s,
+        records_per_s * shape.mean_bytes,
         figure("cluster", "an empty follower catches up") * 1e6,
         figure("operations", "restore into one broker") * 1e6,
     )
@@ -137,7 +136,12 @@ def render_plan(arguments: list[str]) -> str:
             f"--{name.replace('_', '-')}", type=_positive, default=default, metavar="N",
             required=default is None, help=f"{text} [{default or 'required'}]",
         )  # fmt: skip
-    lines = plan(Load(**vars(parser.parse_args(arguments))), load_speeds())
+    parser.add_argument(
+        "--client", choices=CLIENTS, default="kafka", help="Kafka's clients or StreamBus's [kafka]"
+    )
+    options = vars(parser.parse_args(arguments))
+    speeds = load_speeds(options.pop("client"))
+    lines = plan(Load(**options), speeds)
     return "".join(f"{label:22}{text}\n" for label, text in lines.items())
 
 

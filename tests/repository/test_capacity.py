@@ -2,9 +2,14 @@
 
 from __future__ import annotations
 
+import json
+import re
+
 import pytest
 
 from bench.capacity import Load, Speeds, plan, render_plan
+from bench.report import RESULTS
+from bench.workloads.results import from_rows
 
 SPEEDS = Speeds(1e-4, 400_000, 140e6, 100e6, 100e6)
 
@@ -23,6 +28,17 @@ SPEEDS = Speeds(1e-4, 400_000, 140e6, 100e6, 100e6)
 )
 def test_the_scarcest_resource_decides(load: Load, brokers: str) -> None:
     assert plan(load, SPEEDS)["brokers"] == brokers
+
+
+@pytest.mark.parametrize(("client", "system"), [("kafka", "listener"), ("native", "native")])
+def test_the_model_predicts_the_recorded_cpu_of_three_brokers(client, system):
+    rows = json.loads((RESULTS / "workloads.json").read_text(encoding="utf-8"))["rows"]
+    measured = from_rows(rows)["replicated-keyed"][system]
+    output = render_plan(
+        f"--client {client} --records-per-s {measured['delivered']} --retention-days 1".split()
+    )
+    brokers, percent = map(int, re.findall(r"\d+", output)[:2])
+    assert brokers * percent / 100 == pytest.approx(measured["broker CPU"], rel=0.25)
 
 
 @pytest.mark.parametrize("rate", ["0", "-1", "nan", "inf", "many"])
