@@ -1,6 +1,6 @@
 """Copy the figures of ``bench/results`` into the docs: ``python -m bench.tables [SUITE ...]``.
 
-With suite names, print their complete results instead.
+With suite names, print their complete results instead, with the targets that the docs omit.
 
 ``<!-- table SUITE -->`` marks a table; ``<!-- table SUITE targets -->`` limits it to measurements
 that have a target. ``<!--= SUITE | WHAT | BASELINE | FIELD -->`` marks one figure. An empty
@@ -35,6 +35,9 @@ CHARTS = {
     PLOTS / "throughput.svg": ("client", throughput),
     PLOTS / "beside-kafka.svg": ("programs", kafka_comparison),
 }
+_OVERLOADED_LOAD_PER_CORE = 2
+"""A benchmark's own clients and servers stay below this load average."""
+_OVERLOADED = "† Measured on an overloaded machine: times, rates and their ratios are unreliable."
 _INLINE = re.compile(
     r"(<!--= (\w+) \| ([^|]+) \| ([^|]*?) ?\| (figure|baseline|ratio) -->).*?(<!--/-->)"
 )
@@ -80,7 +83,7 @@ def details(suite: str) -> str:
         f"- {part}: {_describe_run(run)}"
         for part, run in content.get("parts", {suite: content}).items()
     ]
-    return "\n".join([*runs, "", _table(content["rows"], targets_only=False)])
+    return "\n".join([*runs, "", _table(content["rows"], verdicts=True)])
 
 
 def _summary(suite: str, *, targets_only: bool) -> str:
@@ -96,21 +99,31 @@ def _summary(suite: str, *, targets_only: bool) -> str:
         for machine, each in loads.items()
     ]
     if suite == "workloads":  # four systems side by side, not a figure and its baseline
-        return "\n".join([*machines, "", markdown(from_rows(content["rows"]))])
-    return "\n".join([*machines, "", _table(content["rows"], targets_only=targets_only)])
+        return "\n".join([*machines, "", markdown(from_rows(content["rows"]), verdicts=False)])
+    targeted = {(row["what"], row["figure"]) for row in content["rows"] if row["target"]}
+    rows = [
+        {**row, "overloaded": _is_overloaded(content, row)}
+        for row in content["rows"]
+        if not targets_only or (row["what"], row["figure"]) in targeted
+    ]
+    footnote = ["", _OVERLOADED] if any(row["overloaded"] for row in rows) else []
+    return "\n".join([*machines, "", _table(rows, verdicts=False), *footnote])
 
 
-def _table(rows: list[dict[str, Any]], *, targets_only: bool) -> str:
-    """Return one line per measurement, with all its baselines and targets."""
+def _is_overloaded(content: dict[str, Any], row: dict[str, Any]) -> bool:
+    """Whether other programs saturated the machine when the row's run began."""
+    machine = content.get("parts", {}).get(row.get("part"), content)["machine"]
+    return bool(machine["load_average_1_min"] > _OVERLOADED_LOAD_PER_CORE * machine["cores"])
+
+
+def _table(rows: list[dict[str, Any]], *, verdicts: bool) -> str:
+    """Return one line per measurement with all its baselines; ``verdicts`` adds the targets."""
     measurements: dict[tuple[str, float], list[dict[str, Any]]] = {}
     for row in rows:
-        measurements.setdefault((row["what"], row["figure"]), []).append(row)
-    lines = [
-        _line(group)
-        for group in measurements.values()
-        if not targets_only or any(row["target"] for row in group)
-    ]
-    return "\n".join(["| Measurement | Result | Baselines and targets |", "|---|---:|---|", *lines])
+        shown = row if verdicts else {**row, "target": None}
+        measurements.setdefault((row["what"], row["figure"]), []).append(shown)
+    head = ["| Measurement | Result | Compared with |", "|---|---:|---|"]
+    return "\n".join([*head, *map(_line, measurements.values())])
 
 
 def _machine(machine: dict[str, Any]) -> str:
@@ -131,7 +144,7 @@ def _line(rows: list[dict[str, Any]]) -> str:
     notes = "; ".join(dict.fromkeys(row["note"] for row in rows if row["note"]))
     cells = (
         f"{first['what']} ({notes})" if notes else first["what"],
-        f"{format_number(first['figure'])} {first['unit']}",
+        f"{format_number(first['figure'])} {first['unit']}" + " †" * first.get("overloaded", False),
         "; ".join(filter(None, map(_comparison, rows))),
     )
     return "| " + " | ".join(cell.replace("|", "\\|") for cell in cells) + " |"

@@ -30,7 +30,6 @@ def plot_failover(kills: Sequence[Kill], name: str = "cluster-failover") -> Path
         list(series.values()), bins=edges, stacked=True, color=_COLOURS[:2],
         label=[f"{who} ({len(values)})" for who, values in series.items()],
     )  # fmt: skip
-    axes.axvline(1.0, color="#64748b", linestyle="--", linewidth=1, label="target of the median")
     axes.set_xlabel("seconds from the kill to the next acknowledged record")
     axes.set_ylabel("kills")
     axes.yaxis.get_major_locator().set_params(integer=True)

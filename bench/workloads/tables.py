@@ -32,24 +32,25 @@ def format_figure(figures: dict[str, float], metric: str) -> str:
     return "≥" * is_lower_bound(figures, metric) + format_number(rounded)
 
 
-def markdown(figures: Figures) -> str:
-    """Return the count of targets met, and a table for each group of metrics."""
-    verdicts = set(check_targets(figures))
+def markdown(figures: Figures, *, verdicts: bool = True) -> str:
+    """Return a table for each group of metrics; ``verdicts`` counts and marks the targets met."""
+    checked = set(check_targets(figures)) if verdicts else set()
 
     def marked(shape: str, system: str, metric: str) -> str:
         text = format_figure(figures[shape].get(system, {}), metric)
-        if Verdict(shape, system, metric, "floor", met=False) in verdicts:
+        if Verdict(shape, system, metric, "floor", met=False) in checked:
             return f"**{text}** ✗"
-        return text + " ✓" * (Verdict(shape, system, metric, "goal", met=True) in verdicts)
+        return text + " ✓" * (Verdict(shape, system, metric, "goal", met=True) in checked)
 
     def score(level: str) -> str:
-        met = [each.met for each in verdicts if each.level == level and each.met is not None]
+        met = [each.met for each in checked if each.level == level and each.met is not None]
         return f"{sum(met)} of {len(met)} {level}s"
 
-    lines = [
+    legend = [
         f"StreamBus meets {score('floor')} and {score('goal')}.",
         "✗ marks a missed floor, and ✓ a goal that is met.",
     ]
+    lines = legend if verdicts else []
     for title, metrics in _TABLES.items():
         rows = [
             [shape, *(" / ".join(marked(shape, name, m) for m in metrics) for name in SYSTEMS)]
@@ -60,4 +61,4 @@ def markdown(figures: Figures) -> str:
             head = [["Shape", *SYSTEMS.values()], ["---", *["---:"] * len(SYSTEMS)]]
             lines += ["", f"### {title} ({UNITS[metrics[0]]})", ""]
             lines += [f"| {' | '.join(row)} |" for row in head + rows]
-    return "\n".join(lines)
+    return "\n".join(lines).lstrip()

@@ -9,7 +9,7 @@ from xml.etree import ElementTree as ET
 
 import pytest
 
-from bench.report import RESULTS
+from bench.report import RESULTS, Report, Row
 from bench.tables import CHARTS, PAGES, RESULT_PAGES, chart, details, fill_page
 from tests.repository.conftest import ROOT
 
@@ -23,12 +23,31 @@ def test_benchmark_tables_match_results() -> None:
     assert fill_page(text) == text, "run python -m bench.tables after a benchmark"
 
 
-def test_short_table_keeps_every_missed_target_and_details_keep_every_row() -> None:
+def test_details_keep_every_row_and_missed_target() -> None:
     rows = json.loads((RESULTS / "storage.json").read_text(encoding="utf-8"))["rows"]
     short, full = fill_page("<!-- table storage targets -->\n<!-- end -->"), details("storage")
-    assert short.count("**misses**") == sum(row["met"] is False for row in rows)
+    assert full.count("**misses**") == sum(row["met"] is False for row in rows)
     assert short.count("\n|") < full.count("\n|")
     assert all(row["what"] in full for row in rows)
+    assert all(row["what"] in short for row in rows if row["met"] is False)
+
+
+@pytest.mark.parametrize("page", RESULT_PAGES, ids=lambda page: page.name)
+def test_pages_have_no_scorecard(page):
+    scorecard = r"[✓✗]|\b(?:meets|misses)\W+[≤≥]|\d+ (?:floors|goals)"
+    assert not re.findall(scorecard, page.read_text(encoding="utf-8"))
+
+
+def test_only_rows_from_an_overloaded_run_are_marked(tmp_path, monkeypatch):
+    for part, load in (("quiet", 1.5), ("busy", 15)):
+        report = Report("sample", rows=[Row(part, 1, "ms", part=part)])
+        report.machine.update(cores=2, load_average_1_min=load)
+        report.save(tmp_path)
+    monkeypatch.setattr("bench.tables.RESULTS", tmp_path)
+    table = fill_page("<!-- table sample -->\n<!-- end -->")
+    assert "| quiet | 1 ms |" in table
+    assert "| busy | 1 ms † |" in table
+    assert "\n† Measured on an overloaded machine" in table
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
