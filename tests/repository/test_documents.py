@@ -22,6 +22,13 @@ if TYPE_CHECKING:
 LINK = re.compile(r"(?<!!)\[[^\]]*\]\(([^)\s]+)(?:\s+\"[^\"]*\")?\)|!\[[^\]]*\]\(([^)\s]+)\)")
 FENCE = re.compile(r"^(```|~~~).*?^\1[ \t]*$", re.MULTILINE | re.DOTALL)
 HEADING = re.compile(r"^#{1,6}\s+(.*?)\s*#*$", re.MULTILINE)
+PROJECT_ADDRESS = re.compile(
+    r"\b(?:github|githubusercontent|gitlab|codeberg|pypi|ghcr|quay|docker|shields|artifacthub)"
+    r"\.(?:com|org|io)[/:][\w./-]*streambus"
+    r"|(?:https?://|@)[\w.-]*streambus[\w-]*\.(?:github\.|readthedocs\.)?(?:com|org|net|io|dev)\b",
+    re.IGNORECASE,
+)
+"""StreamBus owns no domain and no hosted account, so anyone could register such an address."""
 SKIPPED = {".tools", ".git", "node_modules", ".venv", "build", "dist"}
 
 
@@ -85,6 +92,42 @@ def test_broken_links_are_detected(text: str, count: int, tmp_path: Path) -> Non
     path = tmp_path / "document.md"
     path.write_text(text, encoding="utf-8")
     assert len(broken_links(path, text)) == count
+
+
+def test_nothing_links_to_a_project_address_that_is_not_ours():
+    folders = ("bench", "deploy", "docs", "examples", "packages", "tools")
+    paths = [*ROOT.iterdir(), *(path for name in folders for path in (ROOT / name).rglob("*"))]
+    assert not [
+        (path, address)
+        for path in paths
+        if path.is_file() and not {*SKIPPED, "__pycache__"} & set(path.relative_to(ROOT).parts)
+        for address in PROJECT_ADDRESS.findall(path.read_text("utf-8", errors="replace"))
+    ]
+
+
+@pytest.mark.parametrize(
+    ("text", "found"),
+    [
+        ("Documentation=https://github.com/streambus/streambus", True),
+        ("image: ghcr.io/streambus/broker", True),
+        ("https://pypi.org/project/streambus-client", True),
+        ("runbook_url: https://docs.streambus.io/alerts", True),
+        ("https://streambus.readthedocs.io", True),
+        ("team@streambus.dev", True),
+        ("apiVersion: streambus.io/v1alpha1", False),  # a name that Kubernetes never resolves
+        ("https://HOST/streambus.git", False),
+    ],
+)
+def test_project_addresses_are_detected(text, found):
+    assert bool(PROJECT_ADDRESS.search(text)) == found
+
+
+def test_the_readme_opens_with_one_line_for_the_demo_and_one_for_the_tests():
+    screen = "\n".join((ROOT / "README.md").read_text(encoding="utf-8").splitlines()[:24])
+    demo, tests = re.findall(r"```sh\n(python3 -m venv .*)\n```", screen)
+    assert demo.endswith("streambus demo")
+    assert tests.endswith("hatch run test")
+    assert "hatch run test\n" in (ROOT / ".ci/run").read_text(encoding="utf-8")
 
 
 def test_the_error_reference_is_current():
