@@ -92,7 +92,10 @@ Settings of topics, brokers and groups have
 
 ## Upstream test suites
 
-Run by hand in December 2026, each on a fresh broker without TLS, with `auto_create_topics`, four
+These results are from December 2026, and CI does not repeat them. **Only franz-go's covers the
+current fast paths**; the other three are weaker evidence for this release.
+
+Each suite ran on a fresh broker without TLS, with `auto_create_topics`, four
 partitions by default (aiokafka: two), and, as franz-go needs it, 5,000 connections per address.
 Tests of share groups were left out. The counts include tests that need no broker.
 
@@ -103,13 +106,9 @@ Tests of share groups were left out. The counts include tests that need no broke
 | aiokafka 0.14 | 206 | 0 | 2 need TLS, 1 broker id 0, 1 a higher minimum session | none |
 | franz-go 1.22, `pkg/kgo` | 148 | 4 | none | none |
 
-Only franz-go's suite ran with the current fast paths. Three tests that need `__consumer_offsets`
-were run separately.
-In an earlier run with this setup,
-Apache Kafka 4.4 failed 4 tests of kafka-python, 11 of librdkafka, 4 of aiokafka and none of
-franz-go; that run selected fewer tests of the last two.
-
-The machine was overloaded: one test of each suite failed once, and the table shows the rerun.
+The machine was overloaded, and one test of each suite passed only on a second attempt.
+Three tests that need `__consumer_offsets` ran separately. Apache Kafka 4.4 also fails some tests
+of the first three suites in this setup.
 librdkafka's transaction test ran with one replica. Its admin test ends at the ACLs; three of its
 later parts fail too, because they use settings of brokers or groups.
 
