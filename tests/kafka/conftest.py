@@ -16,7 +16,7 @@ from streambus_client import Admin, Consumer, Producer
 from streambus_client.errors import BrokerUnreachableError
 from streambus_protocol import COORDINATION_TOPIC, coordination_partition
 from tests.repository.conftest import ROOT
-from tests.support.kafka import FRUGAL_JVM, KafkaMissingError, jars, jars_of, kafka_tests_enabled
+from tests.support.kafka import FRUGAL_JVM, KafkaMissingError, jars, jars_of, needs_toolchains
 from tests.support.ports import free_ports
 
 if TYPE_CHECKING:
@@ -25,12 +25,7 @@ if TYPE_CHECKING:
 
 EXAMPLES = ROOT / "examples" / "kafka"
 WAIT_S_MAX = 600.0
-ON_REQUEST = [
-    pytest.mark.skipif(
-        not kafka_tests_enabled(), reason="hatch run kafka:test fetches these programs"
-    ),
-    pytest.mark.timeout(1800),
-]
+ON_REQUEST = [needs_toolchains, pytest.mark.timeout(1800)]
 
 
 def java(example: str | Path | None = None) -> list[str]:

@@ -14,13 +14,14 @@ import pytest
 from streambus_client import Consumer
 from streambus_protocol import Codec, coordination_partition, kafka
 from streambus_protocol.kafka.messages import describe_producers, describe_transactions
-from tests.kafka.conftest import ON_REQUEST, WAIT_S_MAX, Site, java, run
+from tests.kafka.conftest import WAIT_S_MAX, Site, java, run
+from tests.support.kafka import needs_toolchains
 from tests.support.kafka_client import KafkaClient
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-pytestmark = ON_REQUEST
+pytestmark = pytest.mark.timeout(1800)
 GREETERS = Path(__file__).with_name("greeters")
 
 
@@ -84,7 +85,9 @@ def greeter(client: str, folder: Path) -> tuple[str, ...]:
 
 @pytest.mark.filterwarnings("ignore:(open|read)_text is deprecated")
 @pytest.mark.parametrize(
-    "client", ["java", "franz-go", "kafkajs", "confluent_kafka", "kafka", "aiokafka"]
+    "client",
+    ["confluent_kafka", "kafka", "aiokafka"]
+    + [pytest.param(name, marks=needs_toolchains) for name in ("java", "franz-go", "kafkajs")],
 )
 def test_quick_start_reads_transactions_and_gaps(site: Site, client: str, tmp_path: Path) -> None:
     command = greeter(client, tmp_path)
@@ -98,12 +101,14 @@ def test_quick_start_reads_transactions_and_gaps(site: Site, client: str, tmp_pa
         assert read[-1] == greeting
 
 
+@needs_toolchains
 def test_old_librdkafka_compresses(site: Site) -> None:
     run("kcat", "-b", site.kafka, "-P", "-t", "output", "-z", "snappy", text="a" * 1000)
     with KafkaClient(site.kafka) as client:
         assert client.read("output")[0].header.codec == Codec.SNAPPY
 
 
+@needs_toolchains
 def test_java_and_librdkafka_continue_after_producer_expiry(site: Site) -> None:
     asked = describe_producers.DescribeProducersRequest(
         (describe_producers.TopicRequest("idle", (0,)),)
@@ -130,6 +135,7 @@ def test_java_and_librdkafka_continue_after_producer_expiry(site: Site) -> None:
         write_with_both(4)
 
 
+@needs_toolchains
 def test_tools_show_transactions_and_the_quorum(site: Site) -> None:
     def tool(name: str, *arguments: str) -> str:
         return run(
@@ -142,6 +148,7 @@ def test_tools_show_transactions_and_the_quorum(site: Site) -> None:
     assert "LeaderId: 1" in " ".join(tool("MetadataQuorumCommand", "describe", "--status").split())
 
 
+@needs_toolchains
 def test_kafka_formatter_reads_committed_offsets(site: Site) -> None:
     tools, server = "org.apache.kafka.tools", ("--bootstrap-server", site.kafka)
     reset = ("--group", "shown", "--reset-offsets", "--topic", "input:0", "--to-offset", "1")
@@ -156,6 +163,7 @@ def test_kafka_formatter_reads_committed_offsets(site: Site) -> None:
     assert "__consumer_offsets" in run(*java(), f"{tools}.TopicCommand", *server, "--describe")
 
 
+@needs_toolchains
 def test_batches_in_flight_are_stored_once_while_leaders_die(cluster: Site) -> None:
     writer = producer_for(cluster, {"enable.idempotence": True, "batch.num.messages": 1})
 
@@ -172,6 +180,7 @@ def test_batches_in_flight_are_stored_once_while_leaders_die(cluster: Site) -> N
     cluster.expect(cluster.fed)
 
 
+@needs_toolchains
 def test_franz_go_resumes_after_an_election(cluster: Site, tmp_path: Path) -> None:
     """It checks the committed leader epoch with the new leader, and must not be set back."""
     cluster.admin.create_topic("one", partitions=1, replication_factor=3)
@@ -186,6 +195,7 @@ def test_franz_go_resumes_after_an_election(cluster: Site, tmp_path: Path) -> No
     assert run(*command, *arguments, folder=tmp_path).split() == ["before", "after", "hello"]
 
 
+@needs_toolchains
 def test_commit_survives_its_coordinator_and_its_leader(cluster: Site) -> None:
     """Both die between the decision and the marker."""
     cluster.admin.create_topic("lone", partitions=3, replication_factor=1)

@@ -7,10 +7,10 @@ import pytest
 from streambus_broker.embedded import EmbeddedBroker
 from streambus_broker.kafka.fetch_session import ImplicitSession, IncrementalSession
 from tests.broker.raw import RawClient
-from tests.kafka.conftest import ON_REQUEST, WAIT_S_MAX, Program, java
+from tests.kafka.conftest import WAIT_S_MAX, Program, java
+from tests.support.kafka import needs_toolchains
 from tests.support.waiting import wait_until
 
-pytestmark = ON_REQUEST
 PARTITIONS = 150
 
 
@@ -35,6 +35,7 @@ def check(running, kind, received):
     assert isinstance(sessions[-1], kind)
 
 
+@needs_toolchains
 def test_java(running, tmp_path):
     command = (
         *java(), "org.apache.kafka.tools.VerifiableConsumer", "--topic", "t", "--group-id", "g",

@@ -17,6 +17,8 @@ from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Self
 
+import pytest
+
 from tests.support.ports import free_ports
 
 if TYPE_CHECKING:
@@ -79,6 +81,11 @@ class KafkaMissingError(Exception):
 def kafka_tests_enabled() -> bool:
     """Whether the tests run that wait long for foreign programs: ``hatch run kafka:test``."""
     return "STREAMBUS_TEST_KAFKA" in os.environ
+
+
+needs_toolchains = pytest.mark.skipif(
+    not kafka_tests_enabled(), reason="hatch run kafka:test fetches these programs"
+)
 
 
 @cache

@@ -34,7 +34,7 @@ from streambus_protocol.sasl import (
     write_plain,
 )
 from tests.broker.security.test_logins import PASSWORD, World
-from tests.support.kafka import KafkaMissingError, jars, kafka_tests_enabled
+from tests.support.kafka import KafkaMissingError, jars, needs_toolchains
 from tests.support.kafka_client import KafkaClient
 
 if TYPE_CHECKING:
@@ -43,9 +43,6 @@ if TYPE_CHECKING:
 
 MECHANISMS = (SCRAM_SHA_256, SCRAM_SHA_512, PLAIN)
 SESSION_MS = 2000
-foreign = pytest.mark.skipif(
-    not kafka_tests_enabled(), reason="hatch run kafka:test has their programs"
-)
 
 
 @pytest.fixture(scope="module")
@@ -245,7 +242,6 @@ def settings_of_client(world: World, mechanism: str) -> dict[str, Any]:
     }
 
 
-@foreign
 @pytest.mark.parametrize("mechanism", MECHANISMS)
 def test_confluent_kafka_outlives_its_sessions(world: World, mechanism: str) -> None:
     confluent = pytest.importorskip("confluent_kafka")
@@ -258,7 +254,6 @@ def test_confluent_kafka_outlives_its_sessions(world: World, mechanism: str) -> 
     assert set(errors) == {None}
 
 
-@foreign
 def test_confluent_kafka_changes_users(world: World) -> None:
     pytest.importorskip("confluent_kafka")
     from confluent_kafka import admin
@@ -273,7 +268,6 @@ def test_confluent_kafka_changes_users(world: World) -> None:
         assert native.call(AuthenticateRequest(PLAIN, write_plain("noa", "one"))).session_ms > 0
 
 
-@foreign
 def test_confluent_kafka_renews_its_token(tmp_path: Path) -> None:
     confluent = pytest.importorskip("confluent_kafka")
     pytest.importorskip("jwt")
@@ -303,7 +297,6 @@ def test_confluent_kafka_renews_its_token(tmp_path: Path) -> None:
         assert set(errors) == {None}
 
 
-@foreign
 @pytest.mark.parametrize("mechanism", MECHANISMS)
 def test_kafka_python(world: World, mechanism: str) -> None:
     kafka_python = pytest.importorskip("kafka")
@@ -318,7 +311,7 @@ def test_kafka_python(world: World, mechanism: str) -> None:
     producer.close()
 
 
-@foreign
+@needs_toolchains
 @pytest.mark.parametrize("mechanism", MECHANISMS)
 def test_java_renews_its_login(world: World, mechanism: str, tmp_path: Path) -> None:
     try:
@@ -354,7 +347,6 @@ def test_java_renews_its_login(world: World, mechanism: str, tmp_path: Path) -> 
     assert "ERROR" not in said
 
 
-@foreign
 @pytest.mark.skipif(shutil.which("kcat") is None, reason="kcat is not installed")
 @pytest.mark.parametrize("mechanism", MECHANISMS)
 def test_kcat(world: World, mechanism: str) -> None:

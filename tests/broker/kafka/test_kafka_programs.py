@@ -11,15 +11,11 @@ import pytest
 
 from streambus_broker.embedded import EmbeddedBroker
 from streambus_client import Producer
-from tests.support.kafka import KafkaMissingError, jars, kafka_tests_enabled
+from tests.support.kafka import KafkaMissingError, jars, needs_toolchains
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-pytestmark = [
-    pytest.mark.skipif(not kafka_tests_enabled(), reason="hatch run kafka:test has their programs"),
-    pytest.mark.timeout(300),
-]
 COUNT = 1000
 CODECS = ["none", "gzip", "snappy", "lz4", "zstd"]
 
@@ -140,6 +136,7 @@ def test_aiokafka(address: str) -> None:
     asyncio.run(talk())
 
 
+@needs_toolchains
 def test_java_reads_native_records_of_each_codec(running: EmbeddedBroker, address: str) -> None:
     line = b"a line that can be made smaller " * 20
     codecs: tuple[Any, ...] = ("none", "gzip", "snappy", "lz4", "zstd")
@@ -153,6 +150,7 @@ def test_java_reads_native_records_of_each_codec(running: EmbeddedBroker, addres
     assert [each.split()[-1] for each in read.splitlines()] == list(codecs)
 
 
+@needs_toolchains
 def test_tools_of_kafka(address: str) -> None:
     server = ("--bootstrap-server", address)
     java("TopicCommand", *server, "--create", "--topic", "tools", "--partitions", "1")
