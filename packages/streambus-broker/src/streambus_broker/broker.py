@@ -61,18 +61,12 @@ from streambus_broker.quorum.identity import mark_corrupt, record_repair, store_
 from streambus_broker.quorum.join import join_quorum, leave_quorum, seed_addresses
 from streambus_broker.quorum.metadata import MetadataQuorum
 from streambus_broker.quorum.raft_log import LogGapError
+from streambus_broker.requests import table
 from streambus_broker.requests.links import LinksApi
 from streambus_broker.requests.logins import Authenticator
 from streambus_broker.requests.pipeline import Pipeline
 from streambus_broker.requests.queues import ACTIVATE_S, QueuesApi
 from streambus_broker.requests.security_setup import install_authorizer, problems, start_maintenance
-from streambus_broker.requests.table import (
-    Handlers,
-    build_api_table,
-    link_rows,
-    make_handlers,
-    queue_rows,
-)
 from streambus_broker.requests.tracing import select_exporters, trace_requests
 from streambus_broker.schemas.registry import Registry
 from streambus_broker.scrubbing.scrubber import Scrubber, scrub
@@ -154,7 +148,7 @@ class Broker(BrokerAliases):
     registration: Registration
     control: ControllerService
     pipeline: Pipeline
-    handlers: Handlers
+    handlers: table.Handlers
     coordinators: CoordinatorService
     ends: LagTracker
     logins: Authenticator
@@ -358,7 +352,7 @@ class Broker(BrokerAliases):
         self.registration = Registration(node, quorum, control, identity.storage_id)
         quorum.before_add_voter = self.registration.before_second_voter
         quorum.transport.on_activity = self.registration.send_if_due
-        self.handlers = make_handlers(node)
+        self.handlers = table.make_handlers(node)
         self.coordinators = CoordinatorService(node, MarkerSender(node, quorum.transport))
         partition_adder = AddPartitionsManager(node, self.coordinators, quorum.transport)
         node.add_to_transaction, node.release_offsets = (
@@ -380,21 +374,19 @@ class Broker(BrokerAliases):
             self.health,
             self.queues.health_statuses,
         )
-        table = build_api_table(
-            self.handlers,
-            node,
-            quorum,
-            control,
-            self.coordinators,
-            partition_adder,
-            self.logins,
-            self.schemas,
-            self.conductor,
-            self.status,
+        rows = (
+            *table.record_rows(node, quorum, self.handlers),
+            *table.topic_rows(node, quorum, self.schemas),
+            *table.group_rows(node, quorum, self.coordinators),
+            *table.transaction_rows(node, self.coordinators, partition_adder),
+            *table.operator_rows(node, quorum, self.status),
+            *table.security_rows(node, quorum, self.logins),
+            *table.replication_rows(node, quorum, control),
+            *table.backup_rows(node, quorum, self.conductor),
+            *table.link_rows(self.links),
+            *table.queue_rows(self.queues),
         )
-        self.pipeline = Pipeline(
-            server, (*table, *link_rows(self.links, node), *queue_rows(self.queues, node))
-        )
+        self.pipeline = Pipeline(server, node.state, rows)
         install_authorizer(node, quorum, self.pipeline, self.logins)
 
     def _start_jobs(self) -> None:

@@ -9,37 +9,34 @@ from typing import TYPE_CHECKING, Any
 
 from streambus_broker.controller.setting_changes import stored_values
 from streambus_broker.controller.settings import LEVEL
-from streambus_protocol import ApiKey
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
+    from collections.abc import Iterable
 
     from streambus_broker.controller.state import ClusterState
-
-    DescribeChanges = Callable[[Any, ClusterState], dict[str, Any] | None]
 
 _PARTITIONS_MAX = 100
 """The most partitions that an audit entry lists; further ones are only counted."""
 
 
-def _topics_changed(request: Any, state: ClusterState) -> dict[str, Any] | None:
+def topics_changed(request: Any, state: ClusterState) -> dict[str, Any] | None:
     """Partitions, replicas and settings of the topics that a request names."""
     if getattr(request, "validate_only", False):
         return None
     return _describe_topics((getattr(each, "name", each) for each in request.topics), state)
 
 
-def _factor_changed(request: Any, state: ClusterState) -> dict[str, Any] | None:
+def factor_changed(request: Any, state: ClusterState) -> dict[str, Any] | None:
     """Describe the topic whose replication factor the request changes, for the audit log."""
     return _describe_topics((request.topic,), state)
 
 
-def _moves_changed(request: Any, state: ClusterState) -> dict[str, Any] | None:
+def moves_changed(request: Any, state: ClusterState) -> dict[str, Any] | None:
     """The replicas of the partitions that a request reassigns."""
     return _describe_replicas(((each.topic, each.partition) for each in request.moves), state)
 
 
-def _leaders_changed(request: Any, state: ClusterState) -> dict[str, Any] | None:
+def leaders_changed(request: Any, state: ClusterState) -> dict[str, Any] | None:
     """Which brokers lead the partitions that a request names."""
     details: dict[str, Any] = {"unclean": request.unclean}
     for each in (request.partitions or ())[:_PARTITIONS_MAX]:
@@ -49,19 +46,19 @@ def _leaders_changed(request: Any, state: ClusterState) -> dict[str, Any] | None
     return details if request.partitions is not None else details | {"partitions": "all"}
 
 
-def _balance_changed(request: Any, state: ClusterState) -> dict[str, Any] | None:
+def balance_changed(request: Any, state: ClusterState) -> dict[str, Any] | None:
     """How many replicas each broker has."""
     if request.dry_run:
         return None
     return {f"broker {each.broker_id}": each.replicas for each in state.broker_loads()}
 
 
-def _member_changed(request: Any, state: ClusterState) -> dict[str, Any] | None:
+def member_changed(request: Any, state: ClusterState) -> dict[str, Any] | None:
     """Describe the broker that a request changes, for the audit log."""
     return {"action": request.action} | _describe_broker(request.broker_id, state)
 
 
-def _replacement_changed(request: Any, state: ClusterState) -> dict[str, Any] | None:
+def replacement_changed(request: Any, state: ClusterState) -> dict[str, Any] | None:
     """Describe the replaced broker and its replacement, for the audit log."""
     if request.action == "plan":
         return None
@@ -69,13 +66,13 @@ def _replacement_changed(request: Any, state: ClusterState) -> dict[str, Any] | 
     return {"action": request.action} | both
 
 
-def _settings_changed(request: Any, state: ClusterState) -> dict[str, Any] | None:
+def settings_changed(request: Any, state: ClusterState) -> dict[str, Any] | None:
     """The settings of the cluster that a request sets; None means the broker default."""
     known: dict[str, Any] = {**state.settings, LEVEL: state.cluster.level}
     return {key: known.get(key) for key in request.settings} or None
 
 
-def _scoped_settings_changed(request: Any, state: ClusterState) -> dict[str, Any] | None:
+def scoped_settings_changed(request: Any, state: ClusterState) -> dict[str, Any] | None:
     """The values that are set for a broker or a group."""
     if request.validate_only or not request.changes:
         return None
@@ -83,19 +80,19 @@ def _scoped_settings_changed(request: Any, state: ClusterState) -> dict[str, Any
     return {f"{request.scope:.40} {request.name or '*':.300}": values}
 
 
-def _grants_changed(request: Any, state: ClusterState) -> dict[str, Any] | None:
+def grants_changed(request: Any, state: ClusterState) -> dict[str, Any] | None:
     """All grants of a user."""
     if not (request.add or request.remove):
         return None
     return {request.user: list(map(str, state.grants.get(request.user, ())))}
 
 
-def _quota_changed(request: Any, state: ClusterState) -> dict[str, Any] | None:
+def quota_changed(request: Any, state: ClusterState) -> dict[str, Any] | None:
     """The quota of a user or a role, or the default quota."""
     return {request.holder: dict(state.quotas.get(request.holder, {}))} if request.limits else None
 
 
-def _client_quotas_changed(request: Any, state: ClusterState) -> dict[str, Any] | None:
+def client_quotas_changed(request: Any, state: ClusterState) -> dict[str, Any] | None:
     """The client quotas of the entities that a request names."""
     named = {frozenset(each.entity.items()) for each in request.changes}
     found = {
@@ -106,13 +103,13 @@ def _client_quotas_changed(request: Any, state: ClusterState) -> dict[str, Any] 
     return {"quotas": found} if named else None
 
 
-def _acls_changed(request: Any, state: ClusterState) -> dict[str, Any] | None:
+def acls_changed(request: Any, state: ClusterState) -> dict[str, Any] | None:
     """The stored ACLs among those that a request names."""
     named = {*request.add, *request.remove}
     return {"acls": [str(acl) for acl in state.acls if acl in named]} if named else None
 
 
-def _user_changed(request: Any, state: ClusterState) -> dict[str, Any] | None:
+def user_changed(request: Any, state: ClusterState) -> dict[str, Any] | None:
     """Whether a user has a password, and its grants; never the password's keys."""
     if request.action == "list":
         return None
@@ -121,23 +118,23 @@ def _user_changed(request: Any, state: ClusterState) -> dict[str, Any] | None:
     return {"action": request.action, request.user: {"password": has_password, "grants": grants}}
 
 
-def _revocation_changed(request: Any, state: ClusterState) -> dict[str, Any] | None:
+def revocation_changed(request: Any, state: ClusterState) -> dict[str, Any] | None:
     """The revocation time, in seconds: the owner's earlier certificates are refused."""
     owner = f"{request.kind} {request.name}"
     return {owner: state.revoked.get(owner)}
 
 
-def _abort_changed(request: Any, _: ClusterState) -> dict[str, Any] | None:
+def abort_changed(request: Any, _: ClusterState) -> dict[str, Any] | None:
     """The transaction that an operator aborts."""
     return {"transaction": request.transaction_id}
 
 
-def _tokens_changed(request: Any, _: ClusterState) -> dict[str, Any] | None:
+def tokens_changed(request: Any, _: ClusterState) -> dict[str, Any] | None:
     """Describe which brokers a new join token admits, for the audit log."""
     return {"may_join": list(request.brokers)}
 
 
-def _group_changed(request: Any, _: ClusterState) -> dict[str, Any] | None:
+def group_changed(request: Any, _: ClusterState) -> dict[str, Any] | None:
     """Describe a group's new offsets; the previous offsets are not in the cluster metadata."""
     if request.validate_only:
         return None
@@ -148,13 +145,13 @@ def _group_changed(request: Any, _: ClusterState) -> dict[str, Any] | None:
     return {"group": request.group, "to": offsets, "partitions": len(request.offsets)}
 
 
-def _queue_created(request: Any, _: ClusterState) -> dict[str, Any] | None:
+def queue_created(request: Any, _: ClusterState) -> dict[str, Any] | None:
     """The queue that a request creates or extends, and its topics."""
     topics = [name[:300] for name in request.topics[:_PARTITIONS_MAX]]
     return {"group": request.group[:300], "topics": topics}
 
 
-def _queue_redriven(request: Any, _: ClusterState) -> dict[str, Any] | None:
+def queue_redriven(request: Any, _: ClusterState) -> dict[str, Any] | None:
     """The partitions in which a queue's dead records become available again."""
     if request.validate_only:
         return None
@@ -162,26 +159,26 @@ def _queue_redriven(request: Any, _: ClusterState) -> dict[str, Any] | None:
     return {"group": request.group[:300], "redrive": listed, "partitions": len(request.partitions)}
 
 
-def _import_changed(request: Any, _: ClusterState) -> dict[str, Any] | None:
+def import_changed(request: Any, _: ClusterState) -> dict[str, Any] | None:
     """Describe the partition being imported; only an import's first request is audited."""
     if request.start_offset != 0:
         return None
     return {"topic": request.topic, "partition": request.partition}
 
 
-def _backup_changed(request: Any, state: ClusterState) -> dict[str, Any] | None:
+def backup_changed(request: Any, state: ClusterState) -> dict[str, Any] | None:
     """The backup action and the repository's URL."""
     if request.action == "status":
         return None
     return {"action": request.action, "backup": state.backup and state.backup.url}
 
 
-def _restore_changed(request: Any, state: ClusterState) -> dict[str, Any] | None:
+def restore_changed(request: Any, state: ClusterState) -> dict[str, Any] | None:
     """Report the number of topics when a restore begins or ends, for the audit log."""
     return {"action": request.action, "topics": len(state.topics)}
 
 
-def _link_changed(request: Any, state: ClusterState) -> dict[str, Any] | None:
+def link_changed(request: Any, state: ClusterState) -> dict[str, Any] | None:
     """Describe a cluster link's settings for the audit log; they contain no secrets."""
     link = state.links.get(request.name)
     settings = link and {**link._asdict(), "atomic": request.name in state.checkpoints}
@@ -218,41 +215,3 @@ def _describe_broker(broker_id: int, state: ClusterState) -> dict[str, Any]:
         f"broker {broker_id}": broker
         and {"maintenance": broker.maintenance, "vote": broker.vote, "fenced": broker.fenced}
     }
-
-
-_DESCRIBERS: dict[ApiKey, DescribeChanges] = {
-    ApiKey.CREATE_TOPICS: _topics_changed,
-    ApiKey.ALTER_TOPICS: _topics_changed,
-    ApiKey.DELETE_TOPICS: _topics_changed,
-    ApiKey.ALTER_GROUP: _group_changed,
-    ApiKey.CREATE_QUEUE: _queue_created,
-    ApiKey.REDRIVE_QUEUE: _queue_redriven,
-    ApiKey.ALTER_MEMBER: _member_changed,
-    ApiKey.REPLACE_BROKER: _replacement_changed,
-    ApiKey.REASSIGN: _moves_changed,
-    ApiKey.SET_REPLICATION_FACTOR: _factor_changed,
-    ApiKey.ELECT_LEADERS: _leaders_changed,
-    ApiKey.REBALANCE: _balance_changed,
-    ApiKey.ALTER_CLUSTER: _settings_changed,
-    ApiKey.ALTER_SETTINGS: _scoped_settings_changed,
-    ApiKey.ALTER_GRANTS: _grants_changed,
-    ApiKey.ALTER_ACLS: _acls_changed,
-    ApiKey.ALTER_CLIENT_QUOTAS: _client_quotas_changed,
-    ApiKey.ALTER_QUOTA: _quota_changed,
-    ApiKey.ABORT_TRANSACTION: _abort_changed,
-    ApiKey.IMPORT: _import_changed,
-    ApiKey.BACKUP: _backup_changed,
-    ApiKey.RESTORE: _restore_changed,
-    ApiKey.ALTER_LINK: _link_changed,
-    ApiKey.ALTER_USER: _user_changed,
-    ApiKey.NEW_TOKEN: _tokens_changed,
-    ApiKey.REVOKE_CERTIFICATES: _revocation_changed,
-}
-
-
-def change_describer(
-    api: ApiKey, state: ClusterState
-) -> Callable[[Any], dict[str, Any] | None] | None:
-    """Make the function that describes an API's changes; None if it changes nothing."""
-    describe = _DESCRIBERS.get(api)
-    return None if describe is None else lambda request: describe(request, state)

@@ -48,6 +48,7 @@ if TYPE_CHECKING:
     import asyncio
     from collections.abc import Awaitable, Callable, Coroutine, Generator, Iterable, Mapping
 
+    from streambus_broker.controller.state import ClusterState
     from streambus_broker.network.calls import Meter
     from streambus_broker.network.connection import Connection
     from streambus_broker.network.server import DataServer
@@ -79,15 +80,16 @@ class ApiHandler(NamedTuple):
     """An entry of the API table: one API's handler, access rules and response encoder.
 
     Attributes:
+        callers: Who may call the API.
         api: The API key.
         handle: The handler.
-        callers: Who may call it.
         operation: The operation that the caller must be granted.
         resources: Lists the resources that a request names.
+        changes: Describes a request's change for the audit log (`requests.audit_diff`); None if
+            the API is not audited. It has no default, so that each row makes the decision.
         encode: Builds the response's frame.
         shown: Filters a response down to what the caller may see (`requests.visibility`).
         fast_path: Wraps the pipeline's handler in a fast path.
-        changes: Describes a request's change for the audit log (`requests.audit_diff`).
         is_urgent: Whether a client's latency depends on this API. The broker busy-polls after an
             urgent request (`network.busy_poll`), and may delay other requests to serve them in
             batches (`network.coalescing`).
@@ -97,15 +99,15 @@ class ApiHandler(NamedTuple):
             request that the console forwards, because its caller is then a broker.
     """
 
+    callers: Callers
     api: ApiKey
     handle: Callable[[Call, Any], Any]
-    callers: Callers
     operation: Operation
     resources: Callable[[Any], Iterable[Resource]]
+    changes: Callable[[Any, ClusterState], Mapping[str, Any] | None] | None
     encode: Callable[[Any, Call], bytes] = encode_generic
     fast_path: Callable[[Serve], Serve] | None = None
     shown: Callable[[Any, Any, IsVisible], Any] | None = None
-    changes: Callable[[Any], Mapping[str, Any] | None] | None = None
     is_urgent: bool = True
     narrow: Callable[[Any], Operation] | None = None
     also_needs: Callable[[Any], Iterable[tuple[Operation, Resource]]] | None = None
@@ -126,6 +128,7 @@ class Pipeline:
 
     Args:
         server: The server that dispatches requests to this pipeline.
+        state: The cluster metadata, whose changes the audit log describes.
         rows: The API table, with one entry for each API that is served.
 
     Attributes:
@@ -136,12 +139,13 @@ class Pipeline:
             may be stale.
     """
 
-    def __init__(self, server: DataServer, rows: Iterable[ApiHandler]) -> None:
+    def __init__(self, server: DataServer, state: ClusterState, rows: Iterable[ApiHandler]) -> None:
         self.rows = tuple(rows)
         self.stats: dict[str, ApiStats] = {}
         self.check_current: Callable[[Call, Any], None] = lambda _call, _message: None
         self.meters: Meters | None = None
         self._server = server
+        self._state = state
         self._authorizer: Authorizer | None = None
         self._tasks: dict[asyncio.Task[None], Connection] = {}
         self._by_api = {row.api: row for row in self.rows}
@@ -219,11 +223,15 @@ class Pipeline:
             )
         if self.meters is not None:
             message = self._charge_request(self.meters, row, call, message)
-        if server.audit is not None and row.changes and row.changes(message) is not None:
+        if (
+            server.audit is not None
+            and row.changes
+            and row.changes(message, self._state) is not None
+        ):
             self.check_current(call, message)
             work = partial(self._handle, row, call, message)
             response: Any = self._run_audited(
-                server.audit, call, partial(row.changes, message), work
+                server.audit, call, partial(row.changes, message, self._state), work
             )
         else:
             response = self._handle(row, call, message)
@@ -347,7 +355,7 @@ class Pipeline:
         if row.api in MUTATING_APIS:
             work = partial(self._count_mutations, row, call, message, work)
         if audit is not None and row.changes is not None:
-            tell = tell or partial(row.changes, message)
+            tell = tell or partial(row.changes, message, self._state)
             if tell() is not None:
                 self.check_current(call, message)
                 return await self._run_audited(audit, call, tell, work)

@@ -15,10 +15,9 @@ from __future__ import annotations
 from functools import cache
 from typing import TYPE_CHECKING, Any
 
-from streambus_broker.requests.authorizer import ACLS, CLUSTER, GRANTS, Operation, Resource
+from streambus_broker.requests.authorizer import CLUSTER, Operation, Resource
 from streambus_broker.requests.groups import without_hidden_topics
 from streambus_broker.status.reporter import redact
-from streambus_protocol import ApiKey
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -33,12 +32,14 @@ def settings_owner(request: Any) -> Resource:
     return Resource("group", request.name) if request.scope == "group" else CLUSTER
 
 
-def _filter_topics(_: Any, response: Any, is_visible: IsVisible) -> Any:
+def filter_topics(_: Any, response: Any, is_visible: IsVisible) -> Any:
+    """Omit hidden topics."""
     visible = tuple(topic for topic in response.topics if is_visible(Resource("topic", topic.name)))
     return response._replace(topics=visible)
 
 
-def _filter_groups(_: Any, response: Any, is_visible: IsVisible) -> Any:
+def filter_groups(_: Any, response: Any, is_visible: IsVisible) -> Any:
+    """Omit hidden groups, and the hidden topics of the others."""
     is_shown = cache(lambda topic: is_visible(Resource("topic", topic)))
     visible = (each for each in response.groups if is_visible(Resource("group", each.group)))
     return response._replace(
@@ -46,13 +47,14 @@ def _filter_groups(_: Any, response: Any, is_visible: IsVisible) -> Any:
     )
 
 
-def _filter_users(_: Any, response: Any, is_visible: IsVisible) -> Any:
+def filter_users(_: Any, response: Any, is_visible: IsVisible) -> Any:
+    """Omit hidden users."""
     return response._replace(
         users=tuple(e for e in response.users if is_visible(Resource("user", e.name)))
     )
 
 
-def _filter_health(_: Any, response: Any, is_visible: IsVisible) -> Any:
+def filter_health(_: Any, response: Any, is_visible: IsVisible) -> Any:
     """A broker's health; only callers who may see the cluster get the reasons."""
     if is_visible(CLUSTER):
         return response
@@ -61,11 +63,12 @@ def _filter_health(_: Any, response: Any, is_visible: IsVisible) -> Any:
     )
 
 
-def _filter_status(_: Any, response: Any, is_visible: IsVisible) -> Any:
+def filter_status(_: Any, response: Any, is_visible: IsVisible) -> Any:
+    """Redact the hidden names in a broker's status."""
     return redact(response, lambda kind, name: is_visible(Resource(kind, name)))
 
 
-def _redact_topics(*path: str) -> Filter:
+def redact_topics(*path: str) -> Filter:
     """Build a filter that blanks hidden topics in the entries below a path of tuple fields."""
 
     def visit(entry: Any, fields: tuple[str, ...], is_shown: Callable[[str], bool]) -> Any:
@@ -79,35 +82,16 @@ def _redact_topics(*path: str) -> Filter:
     )
 
 
-def _guard(
+def guard(
     field: str,
     resource_of: Callable[[Any], Resource] = lambda _: CLUSTER,
     operation: Operation = Operation.DESCRIBE_CONFIGS,
 ) -> Filter:
     """Build a filter that empties a field unless the caller may perform the operation."""
 
-    def guard(request: Any, response: Any, is_visible: IsVisible) -> Any:
+    def apply(request: Any, response: Any, is_visible: IsVisible) -> Any:
         if is_visible(resource_of(request), operation):
             return response
         return response._replace(**{field: type(getattr(response, field))()})
 
-    return guard
-
-
-FILTERS: dict[ApiKey, Filter] = {
-    ApiKey.METADATA: _filter_topics,
-    ApiKey.DESCRIBE_GROUPS: _filter_groups,
-    ApiKey.ALTER_USER: _filter_users,
-    ApiKey.HEALTH: _filter_health,
-    ApiKey.BROKER_STATUS: _filter_status,
-    ApiKey.DESCRIBE_TRANSACTIONS: _redact_topics("transactions", "partitions"),
-    ApiKey.DESCRIBE_LINKS: _redact_topics("links", "copies"),
-    ApiKey.BACKUP: _redact_topics("topics"),
-    ApiKey.DESCRIBE_QUEUE: _guard("settings", lambda request: Resource("group", request.group)),
-    ApiKey.ALTER_SETTINGS: _guard("settings", settings_owner),
-    ApiKey.ALTER_CLUSTER: _guard("settings"),
-    ApiKey.ALTER_QUOTA: _guard("quotas"),
-    ApiKey.ALTER_CLIENT_QUOTAS: _guard("quotas"),
-    ApiKey.ALTER_ACLS: _guard("acls", lambda _: ACLS, Operation.DESCRIBE),
-    ApiKey.ALTER_GRANTS: _guard("grants", lambda _: GRANTS, Operation.DESCRIBE),
-}
+    return apply
