@@ -156,7 +156,7 @@ async def test_fetch_gets_nothing_if_grants_change_before_its_task_starts(world)
     await world.create()
     broker, request = world.cluster.machines[1].broker, FETCH._replace(group=world.group)
     connection = LocalConnection(broker, None, "10.0.1.1")
-    asyncio.get_running_loop().call_soon(broker.node.grants_changed)
+    asyncio.get_running_loop().call_soon(broker.pipeline.set_meters, None)
     assert not (await connection.request(request, QueueFetchResponse)).partitions
     assert (await connection.request(request, QueueFetchResponse)).partitions
 

@@ -111,7 +111,7 @@ def test_a_joining_broker_neither_expires_offsets_nor_creates_topics_by_its_own_
     async def script():
         await cluster.ready()
         await asyncio.sleep(1)
-        assert joining.node.default_replication_factor() == 3
+        assert joining.node.settings.default_replication_factor() == 3
         async with AsyncAdmin(hosts.bootstrap, random=Random(1)) as admin:
             await admin.create_topic("t", partitions=1)
             for name in groups:

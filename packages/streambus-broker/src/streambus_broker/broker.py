@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+from functools import partial
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, Self, TextIO
 
@@ -20,6 +21,7 @@ from streambus_broker.clocks import monotonic, perf_counter
 from streambus_broker.config.addresses import OFF, split_address
 from streambus_broker.config.advertised import check_advertised
 from streambus_broker.controller.commands import DeleteTopic
+from streambus_broker.controller.settings_resolver import SettingsResolver
 from streambus_broker.controller.state import ClusterState
 from streambus_broker.coordinators.add_partitions import AddPartitionsManager
 from streambus_broker.coordinators.end_offsets import LAG_REFRESH_INTERVAL_S, LagTracker
@@ -54,19 +56,18 @@ from streambus_broker.partitions.housekeeping import CHECKPOINT_S, Housekeeping
 from streambus_broker.partitions.isr_shrink_expand import CHECK_S, IsrUpdater
 from streambus_broker.partitions.node import Node
 from streambus_broker.partitions.stamps import CHECK_INTERVAL_S as STAMP_S
-from streambus_broker.partitions.throttle import Throttle
 from streambus_broker.quorum.bootstrap import discover_quorum
 from streambus_broker.quorum.directory_check import identify, inspect
 from streambus_broker.quorum.identity import mark_corrupt, record_repair, store_identity
 from streambus_broker.quorum.join import join_quorum, leave_quorum, seed_addresses
 from streambus_broker.quorum.metadata import MetadataQuorum
 from streambus_broker.quorum.raft_log import LogGapError
-from streambus_broker.requests import table
+from streambus_broker.requests import security_setup, table
 from streambus_broker.requests.links import LinksApi
 from streambus_broker.requests.logins import Authenticator
+from streambus_broker.requests.meters import Meters
 from streambus_broker.requests.pipeline import Pipeline
 from streambus_broker.requests.queues import ACTIVATE_S, QueuesApi
-from streambus_broker.requests.security_setup import install_authorizer, problems, start_maintenance
 from streambus_broker.requests.tracing import select_exporters, trace_requests
 from streambus_broker.schemas.registry import Registry
 from streambus_broker.scrubbing.scrubber import Scrubber, scrub
@@ -89,6 +90,7 @@ if TYPE_CHECKING:
 
     from streambus_broker.config.broker import BrokerConfig
     from streambus_broker.network.connection import ApiStats
+    from streambus_broker.partitions.interfaces import MetadataSubscriber
     from streambus_broker.telemetry.health import Health
     from streambus_storage import LSMTree
 
@@ -247,7 +249,6 @@ class Broker(BrokerAliases):
         if config.kafka_listen not in ("", OFF):
             await self._listen_for_kafka(server)
         await stack.enter_async_context(self.jobs)
-        self.node.wake_jobs = self.jobs.wake_all
         self.serving = True
         with self._translate_raft_errors():
             await stack.enter_async_context(self.quorum.running())
@@ -327,12 +328,23 @@ class Broker(BrokerAliases):
         record_repair(self.meta_tree, self.data_tree, self._directory.damaged_files(), scrubbed_ms)
         state = ClusterState()
         store = LogStore(self.data_tree, config.data_dir, config.tail_cache_bytes)
+        subscribers: list[MetadataSubscriber] = []  # complete before the quorum runs
         self.node = node = Node(
-            config, state, store, server, self._environment, self.logger, self._on_corruption
+            config,
+            state,
+            store,
+            server,
+            self._environment,
+            self.logger,
+            self._on_corruption,
+            settings=SettingsResolver(config, state, lambda: len(self.quorum.membership.voters)),
+            subscribers=subscribers,
+            leader_side=FetchSessions,
+            follower_side=Fetchers,
+            wake_jobs=self.jobs.wake_all,
+            on_dropped=lambda partition_ids: self.queues.on_dropped(partition_ids),
         )
         server.steady_s = node.steady_s
-        node.fetch_sessions = FetchSessions(node, Throttle(config.replication_throttle_bytes_per_s))
-        node.fetchers = Fetchers(node)
         self.quorum = quorum = MetadataQuorum(
             config.node_id,
             origin,
@@ -387,7 +399,12 @@ class Broker(BrokerAliases):
             *table.queue_rows(self.queues),
         )
         self.pipeline = Pipeline(server, node.state, rows)
-        install_authorizer(node, quorum, self.pipeline, self.logins)
+        security_setup.install_authorizer(node, quorum, self.pipeline)
+        subscribers += (
+            lambda _changes: self.jobs.wake_all(),
+            partial(security_setup.apply_credentials, node, self.logins),
+            partial(security_setup.apply_rules, node, self.pipeline, Meters(state)),
+        )
 
     def _start_jobs(self) -> None:
         """Start the background jobs."""
@@ -430,7 +447,7 @@ class Broker(BrokerAliases):
         jobs.every(OUTAGE_CHECK_S, "watch_outage", outage.check)
         jobs.every(CHECKPOINT_S, "checkpoints", housekeeping.checkpoint)
         jobs.every(CHECKPOINT_S, "addresses", quorum.update_peer_addresses)
-        start_maintenance(jobs, node, quorum, self._logger)
+        security_setup.start_maintenance(jobs, node, quorum, self._logger)
         self.conductor.schedule_jobs(jobs)
         self.links.start(jobs)
         if (tokens := self.logins.tokens) is not None:
@@ -631,7 +648,7 @@ class Broker(BrokerAliases):
                 cluster_problem=self._cluster_problem(),
                 untold=self.coordinators.describe_overdue_marker(),
                 failing_jobs=self.jobs.failing,
-                security_problems=problems(node) + self.logins.problems(),
+                security_problems=security_setup.problems(node) + self.logins.problems(),
                 damage=None if self.scrubber is None else self.scrubber.problem,
                 backup_problem=self.conductor.problem,
                 link_problem=self.links.problem,

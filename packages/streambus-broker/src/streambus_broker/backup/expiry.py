@@ -80,7 +80,9 @@ class BackupExpirer:
         try:
             index = KeyIndex(self._scratch or ":memory:", lambda: node.disk.spare_bytes)
             with contextlib.closing(index):
-                await repacker.run(horizon, lambda each: node.topic_settings(each).compacts, index)
+                await repacker.run(
+                    horizon, lambda each: node.settings.of_topic(each).compacts, index
+                )
         except _StoppedError:
             return
         finally:

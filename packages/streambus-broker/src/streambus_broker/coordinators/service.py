@@ -287,7 +287,9 @@ class CoordinatorService:
         turn = TimeSlice(self._node.server, self._node.steady_s)
         for coordinator in await self.all():
             with contextlib.suppress(RefusedError):
-                await turn.run(coordinator.expire(int(self._node.defaults["group_retention_ms"])))
+                await turn.run(
+                    coordinator.expire(int(self._node.settings.defaults["group_retention_ms"]))
+                )
                 if coordinator.is_leader:
                     coordinator.transactor.expire()
 

@@ -42,7 +42,7 @@ def create_topic_command(node: Node) -> CreateTopic:
         COORDINATION_TOPIC,
         TOPIC_ID,
         COORDINATION_PARTITIONS,
-        node.default_replication_factor(),
+        node.settings.default_replication_factor(),
         _SETTINGS,
         node.config.partitions_max,
         first_partition_id=first_coordination_id(node.state),

@@ -319,7 +319,7 @@ class ProduceCall(OrderedCall):
             header.max_timestamp_ms > now_ms + _AHEAD_MS_MAX
             and node.state.cluster.level
             >= Feature.EXTENDED_SETTINGS.level  # below, the limit could not be lifted
-            and node.is_unset(log.topic, _AHEAD_KEY)
+            and node.settings.is_unset(log.topic, _AHEAD_KEY)
         ):
             settings = settings.overridden({_AHEAD_KEY: _AHEAD_MS_MAX})
         check_limits(settings, stored, header, now_ms)

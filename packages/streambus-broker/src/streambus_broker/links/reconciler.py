@@ -72,7 +72,7 @@ _OFFSETS_MAX = 1_000
 
 def plan_for(node: Node, link: Link, listing: SourceMetadata) -> Plan:
     """Plan the changes to a link's topic copies, using this broker's metadata and limits."""
-    factor, limit = node.default_replication_factor(), node.config.partitions_max
+    factor, limit = node.settings.default_replication_factor(), node.config.partitions_max
     return plan(node.state, link, listing.topics.values(), factor, limit)
 
 

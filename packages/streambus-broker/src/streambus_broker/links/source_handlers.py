@@ -122,8 +122,8 @@ class SourceHandlers:
 
     def _describe_topic(self, call: Call, topic: TopicRecord) -> SourceTopic:
         self._check_settings_access(call, "topic", topic.name)
-        settings = self._node.topic_settings(topic)
-        chosen = {**self._node.scoped_defaults, **topic.overrides}
+        settings = self._node.settings.of_topic(topic)
+        chosen = {**self._node.settings.scoped_defaults, **topic.overrides}
         texts = {key: format_setting(each) for key, each in chosen.items() if is_extended(key)}
         basic = (key for key in settings_of(TopicSettings) if not is_extended(key))
         texts |= {key: format_setting(getattr(settings, key)) for key in basic}

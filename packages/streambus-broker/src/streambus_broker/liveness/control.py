@@ -299,7 +299,7 @@ class ControllerService:
     async def _raise_replication_factors(self) -> None:
         """Raise the replication factor of topics that were created when the cluster was smaller."""
         node, quorum = self._node, self._quorum
-        factor = node.default_replication_factor()
+        factor = node.settings.default_replication_factor()
 
         async def propose(command: c.SetReplicationFactor) -> None:
             with suppress(RefusedError, UncertainError):  # retried in the next round

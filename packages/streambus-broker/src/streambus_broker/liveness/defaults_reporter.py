@@ -36,7 +36,7 @@ class DefaultsReporter:
         node, me = self._node, self._node.registration
         if me is None or node.state.cluster.level < Feature.AGREED_DEFAULTS.level:
             return _IDLE_INTERVAL_S
-        flags, timeout_ms = node.local_defaults, node.config.broker_timeout_ms
+        flags, timeout_ms = node.settings.local_defaults, node.config.broker_timeout_ms
         reported = node.state.topic_defaults.reports.get(me.broker_id)
         if reported == (me.storage_id, flags, timeout_ms):
             self._log_differences()
@@ -53,7 +53,7 @@ class DefaultsReporter:
         cluster = effective_defaults(node.state.settings, node.state.topic_defaults)
         differing = {
             key: cluster.get(key)
-            for key, own in node.local_defaults.items()
+            for key, own in node.settings.local_defaults.items()
             if cluster.get(key) != own
         }
         for key, value in differing.items() - self._logged.items():
@@ -65,8 +65,8 @@ class DefaultsReporter:
             )
             node.cluster_logger.warning(
                 "topic_defaults",
-                f"{name} is {node.local_defaults[key]} on this broker, but {fact}; change it"
-                f" for all brokers with `streambus cluster settings -c {name}=VALUE`",
+                f"{name} is {node.settings.local_defaults[key]} on this broker, but {fact};"
+                f" change it for all brokers with `streambus cluster settings -c {name}=VALUE`",
                 category="cluster",
             )
         self._logged = differing

@@ -36,14 +36,14 @@ class UncleanElections:
     async def check(self) -> None:
         """Hold the elections that are due, if this broker is the controller."""
         node, quorum, before = self._node, self._quorum, self._leaderless
-        default, live = node.scoped_defaults.get(_KEY), node.state.live_brokers
+        default, live = node.settings.scoped_defaults.get(_KEY), node.state.live_brokers
         self._leaderless = {
             (topic.name, number, record.partition_epoch)
             for topic in (node.state.topics.values() if quorum.is_controller else ())
             if topic.overrides.get(_KEY, default)
             for number, record in enumerate(topic.partitions)
             if record.leader < 0 and any(each in live for each in record.replicas)
-            if node.topic_settings(topic).unclean_leader_election
+            if node.settings.of_topic(topic).unclean_leader_election
         }
         if due := tuple(each[:2] for each in sorted(before & self._leaderless)):
             with suppress(RefusedError, UncertainError):  # the next check retries

@@ -84,7 +84,7 @@ def append(node: Node, replica: Replica, batch: bytes | memoryview, acks: int) -
     try:
         header = check_produced_batch(batch, log.settings.max_message_bytes)
     except BatchTooLargeError:
-        if batch[_MAGIC_AT : _MAGIC_AT + 1] != _KAFKA or not node.is_unset(
+        if batch[_MAGIC_AT : _MAGIC_AT + 1] != _KAFKA or not node.settings.is_unset(
             log.topic, "max_message_bytes"
         ):
             raise
@@ -131,7 +131,7 @@ def check_settings(node: Node, topic: TopicRecord, batch: bytes) -> None:
         RefusedError: The topic does not accept records from clients, or rejects their schema.
         ProtocolError: The batch is too large, or lacks a key for a compacted topic.
     """
-    settings = node.topic_settings(topic)
+    settings = node.settings.of_topic(topic)
     if settings.importing:
         _refuse_importing(node, topic.name, settings)
     check_produced_batch(batch, settings.max_message_bytes)

@@ -18,6 +18,7 @@ from streambus_broker.partitions.compaction_marks import marks_size_bytes, missi
 from streambus_broker.partitions.epochs import NO_EPOCH
 from streambus_broker.partitions.node import publish_high_watermark
 from streambus_broker.partitions.rate import Rate
+from streambus_broker.partitions.throttle import Throttle
 from streambus_protocol import (
     FRAME_BYTES_MAX,
     ErrorCode,
@@ -38,7 +39,6 @@ if TYPE_CHECKING:
     from streambus_broker.network.calls import Call
     from streambus_broker.network.connection import Connection
     from streambus_broker.partitions.node import Node
-    from streambus_broker.partitions.throttle import Throttle
 
 _FRAME_OVERHEAD_BYTES = 256 * 1024
 _RESPONSE_BYTES_MAX = FRAME_BYTES_MAX - _FRAME_OVERHEAD_BYTES
@@ -88,9 +88,9 @@ class FetchSessions:
         rates: The catch-up rates of out-of-sync replicas, by partition id and follower.
     """
 
-    def __init__(self, node: Node, throttle: Throttle) -> None:
+    def __init__(self, node: Node) -> None:
         self.sent_bytes = 0
-        self.throttle = throttle
+        self.throttle = Throttle(node.config.replication_throttle_bytes_per_s)
         self.rates: dict[tuple[int, int], Rate] = {}
         self._node = node
         self._sessions: dict[Connection, _Session] = {}

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Any, Protocol, TypeAlias
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterable
 
     from streambus_broker.config.broker import BrokerConfig
     from streambus_broker.controller.brokers import BrokerRecord
-    from streambus_broker.controller.state import ClusterState
+    from streambus_broker.controller.state import ClusterState, MetadataDelta
     from streambus_broker.log.durability import DurabilityQueue
     from streambus_broker.log.store import LogStore
     from streambus_broker.network.calls import Call
@@ -18,6 +18,9 @@ if TYPE_CHECKING:
     from streambus_broker.partitions.replica import Replica
     from streambus_broker.partitions.throttle import Throttle
     from streambus_protocol import ReplicaFetchRequest, ReplicaFetchResponse, ReplicaProgressRequest
+
+MetadataSubscriber: TypeAlias = "Callable[[MetadataDelta | None], None]"
+"""Called with a change of the metadata, or with None if anything may have changed."""
 
 
 class LeaderSide(Protocol):

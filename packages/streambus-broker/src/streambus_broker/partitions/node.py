@@ -26,12 +26,10 @@ from itertools import groupby
 from typing import TYPE_CHECKING, Any
 
 from streambus_broker.config.features import Feature
-from streambus_broker.config.topics import restrict_to_level
-from streambus_broker.controller import topic_defaults
 from streambus_broker.controller.common_time import ClusterClock
 from streambus_broker.controller.election import min_in_sync_of
 from streambus_broker.controller.lease import NEVER_S
-from streambus_broker.controller.settings import REPLICATION_FACTOR_MAX, effective_value
+from streambus_broker.controller.settings import effective_value
 from streambus_broker.errors import RefusedError
 from streambus_broker.log.delayed_fetch import FetchPurgatory
 from streambus_broker.log.durability import DurabilityQueue
@@ -60,17 +58,18 @@ from streambus_protocol import COORDINATION_TOPIC, ErrorCode
 from streambus_storage import RealFileSystem, StorageError, WriteBatch
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+    from collections.abc import Awaitable, Callable, Iterable, Sequence
 
     from streambus_broker.config.broker import BrokerConfig
     from streambus_broker.config.topics import TopicSettings
     from streambus_broker.controller.brokers import BrokerRecord
     from streambus_broker.controller.records import PartitionRecord, TopicRecord
+    from streambus_broker.controller.settings_resolver import SettingsResolver
     from streambus_broker.controller.state import ClusterState, MetadataDelta
     from streambus_broker.environment import Environment
     from streambus_broker.log.store import LogStore
     from streambus_broker.network.server import DataServer
-    from streambus_broker.partitions.interfaces import FollowerSide, LeaderSide
+    from streambus_broker.partitions.interfaces import FollowerSide, LeaderSide, MetadataSubscriber
     from streambus_broker.partitions.replica import CommitWaiter
     from streambus_broker.telemetry.logs import Logger
     from streambus_protocol import Enlistment, PartitionAnswer, TransactionMarker
@@ -98,7 +97,7 @@ def _has_same_roles(before: TopicRecord, topic: TopicRecord) -> bool:
 
 
 class Node:
-    """The state that all parts of a broker share: metadata, replicas, storage and clocks.
+    """A broker's replicas and its lease, with the storage and clocks that they use.
 
     Args:
         config: The broker's configuration.
@@ -107,13 +106,15 @@ class Node:
         server: The data port.
         environment: Clocks and randomness.
         logger: Makes the logger of a component.
+        damaged: Reports corruption; returns whether it will be repaired.
+        settings: Resolves the settings in effect for topics.
+        subscribers: Notified of a metadata change in this order, before any replica changes.
+        leader_side: Creates ``fetch_sessions``.
+        follower_side: Creates ``fetchers``.
+        wake_jobs: Wakes all background jobs, for example after a storage failure.
+        on_dropped: Called with the ids of partitions that this broker no longer holds.
 
     Attributes:
-        local_defaults: This broker's own defaults for topic settings.
-        defaults: The cluster-wide values in effect for the settings in ``local_defaults``.
-        topic_defaults: The topic settings among ``defaults``.
-        scoped_defaults: The topic defaults among this broker's run-time settings.
-        conflicting_defaults: The ``defaults`` on which the brokers have never agreed.
         incarnation: Random bytes that identify this process.
         replicas: This broker's replicas, by partition id.
         logs: The logs of this broker's replicas, by topic and partition number.
@@ -136,16 +137,12 @@ class Node:
         fetch_sessions: The fetch sessions of this broker's followers.
         fetchers: The tasks that replicate from other leaders.
         propose: Submits a command to the metadata quorum; set when the quorum starts.
-        voter_count: Returns the number of voters; set when the quorum runs.
         add_to_transaction: Asks a transaction's coordinator to add a partition to the transaction;
             set when coordinators start.
         restart: Shuts this process down cleanly and starts it again.
         release_offsets: Has a coordinator release the offsets that it holds for a transaction.
         replica_throttles: The throttles for the replicas that topics list.
-        grants_changed: Called when grants, ACLs or quotas change; raises the access version.
-        users_changed: Called when a user is removed or gets a new password.
         changed_count: How many partition changes this process has applied from the metadata log.
-        wake_jobs: Wakes all background jobs. Called when the metadata changes or storage fails.
         backlog: Deferred work that opens or frees the replicas of a large topic. The work is
             completed before the next metadata change is applied, so the delay looks like ordinary
             metadata lag.
@@ -159,10 +156,7 @@ class Node:
         compaction_removed_bytes: Bytes that compaction has removed from logs since the start.
     """
 
-    fetch_sessions: LeaderSide
-    fetchers: FollowerSide
     propose: Callable[[Any], Awaitable[Any]]
-    voter_count: Callable[[], int]
     add_to_transaction: Callable[[Sequence[Enlistment]], Awaitable[Sequence[PartitionAnswer]]]
     release_offsets: Callable[[int, TransactionMarker], None]
 
@@ -175,6 +169,13 @@ class Node:
         environment: Environment,
         logger: Callable[[str], Logger],
         damaged: Callable[[StorageError], bool],
+        *,
+        settings: SettingsResolver,
+        subscribers: Sequence[MetadataSubscriber],
+        leader_side: Callable[[Node], LeaderSide],
+        follower_side: Callable[[Node], FollowerSide],
+        wake_jobs: Callable[[], None],
+        on_dropped: Callable[[list[int]], None],
     ) -> None:
         self.loop = asyncio.get_running_loop()
         self.config = config
@@ -187,8 +188,8 @@ class Node:
         self.random = environment.random
         self.topics_logger = logger("topics")
         self.cluster_logger = logger("cluster")
-        self.wake_jobs: Callable[[], None] = lambda: None
-        self.storage = StorageState(logger("storage"), damaged, lambda: self.wake_jobs())
+        self.wake_jobs = wake_jobs
+        self.storage = StorageState(logger("storage"), damaged, wake_jobs)
         self.disk = DiskGuard(config.data_dir, config.disk_free_bytes_min, environment.measure_disk)
         self.run_in_thread = environment.aside
         self.files = environment.file_system or RealFileSystem()
@@ -200,7 +201,7 @@ class Node:
             config.producers_per_partition_max, config.producers_max
         )
         self.waits = FetchPurgatory()
-        self.on_dropped: Callable[[list[int]], None] = lambda _partition_ids: None
+        self._on_dropped = on_dropped
         self.consumer_sessions = SessionCache(
             config.fetch_session_partitions_max, self.waits.sessions
         )
@@ -218,21 +219,17 @@ class Node:
         self.changed_count = 0
         self.restart: Callable[[], None] = _cannot_restart
         self.replica_throttles = ReplicaThrottles(state, config.node_id)
-        self.grants_changed: Callable[[], None] = lambda: None
-        self.users_changed: Callable[[], None] = lambda: None
         self.retention_deleted_bytes = self.compaction_removed_bytes = 0
         self._retention_clock = RetentionClock(self._real_ms(), int(self.steady_s() * 1000))
-        self.topic_defaults = own = config.topic_defaults()
-        self.local_defaults = {key: getattr(own, key) for key in topic_defaults.BUILT_IN}
-        self.local_defaults |= {key: getattr(config, key) for key in topic_defaults.BROKER_SETTINGS}
-        self.defaults: dict[str, topic_defaults.Value] = self.local_defaults
-        self.conflicting_defaults: dict[str, topic_defaults.Value] = {}
-        self.scoped_defaults: Mapping[str, int | bool | str] = {}
+        self.settings = settings
+        self._subscribers = subscribers
         self.backlog = Backlog()
         self._applied_topics: dict[str, TopicRecord] = {}
         self._ids_on_disk: set[int] | None = None  # partitions that may have data on disk
+        self.fetch_sessions = leader_side(self)
+        self.fetchers = follower_side(self)
 
-    # --- identity, clocks and defaults ---------------------------------------------------------
+    # --- identity and clocks -------------------------------------------------------------------
 
     @property
     def registration(self) -> BrokerRecord | None:
@@ -305,44 +302,6 @@ class Node:
             )
         return ErrorCode.NOT_LEADER, detail
 
-    def default_partitions(self) -> int:
-        """The partition count of a topic that is created without one."""
-        return int(self.defaults["default_partitions"])
-
-    def default_replication_factor(self) -> int:
-        """The replication factor of a topic that is created without one.
-
-        The initial quorum voters are counted as brokers even before they register, so that a topic
-        created while the cluster forms does not end up with only one replica.
-        """
-        factor = int(self.defaults["default_replication_factor"])
-        if factor != -1:
-            return factor
-        return min(REPLICATION_FACTOR_MAX, max(len(self.state.brokers), self.voter_count()))
-
-    def topic_settings(self, topic: TopicRecord) -> TopicSettings:
-        """The settings in effect for a topic."""
-        scoped = {} if topic.name == COORDINATION_TOPIC else self.scoped_defaults
-        return topic_defaults.effective_settings(
-            self.topic_defaults, self.conflicting_defaults, {**scoped, **topic.overrides}
-        )
-
-    def is_unset(self, topic: str, key: str) -> bool:
-        """Whether a topic's setting has its built-in value because nobody has chosen one."""
-        record = self.state.topics.get(topic)
-        return not (
-            (record is not None and key in record.overrides)
-            or key in self.scoped_defaults
-            or topic_defaults.PREFIX + key in self.state.settings
-            or self.defaults.get(key) != topic_defaults.BUILT_IN.get(key)
-        )
-
-    def creation_settings(self) -> dict[str, int | bool | str]:
-        """The defaults that a new topic stores as its own settings."""
-        minimum = self.topic_defaults.min_insync_replicas
-        key = topic_defaults.CREATION_TIME_SETTING
-        return {} if minimum == -1 or key in self.scoped_defaults else {key: minimum}
-
     # --- metadata changes ----------------------------------------------------------------------
 
     def adopt(self, changes: MetadataDelta, deleted: list[TopicRecord]) -> None:
@@ -351,13 +310,14 @@ class Node:
             return  # a schema change affects no replica and no background job
         node_id = self.config.node_id
         self.backlog.finish()
-        self.wake_jobs()
+        for notify in self._subscribers:
+            notify(changes)
         self.fetch_sessions.brokers_changed(changes.brokers)
         for topic in deleted:
             self._applied_topics.pop(topic.name, None)
             self._drop([record.partition_id for record in topic.partitions])
         has_defaults = changes.settings is not None or changes.topic_defaults is not None
-        if (has_defaults and self._apply_defaults()) or any(
+        if (has_defaults and self.settings.refresh()) or any(
             broker.broker_id == node_id for broker in changes.brokers
         ):
             self.changed_count += sum(len(topic.partitions) for topic in changes.topics)
@@ -368,45 +328,7 @@ class Node:
                 self.fetchers.brokers_changed(changes.brokers)
         if changes.settings is not None:
             self._apply_settings()
-        if changes.users is not None:
-            self.users_changed()
-        if changes.revoked is not None:
-            self._apply_revocations()
-        rules = changes.grants, changes.acls, changes.quotas, changes.client_quotas
-        if any(each is not None for each in rules):
-            self._apply_grants()
         self.server.flush_soon()
-
-    def _apply_defaults(self) -> bool:
-        """Take the topic defaults from the metadata; return whether they have changed.
-
-        This broker's own configured defaults are taken into account even before they are committed
-        to the metadata. Otherwise a broker restarted with a longer retention would delete records
-        under the old retention in the meantime.
-        """
-        state, node_id = self.state, self.config.node_id
-        defaults = state.topic_defaults
-        if node_id in state.brokers:
-            report = topic_defaults.DefaultsReport(
-                state.brokers[node_id].storage_id, self.local_defaults
-            )
-            defaults = defaults.with_report(node_id, report, state.brokers)
-        before, conflicts_before = self.topic_defaults, self.conflicting_defaults
-        self.conflicting_defaults = conflicts = topic_defaults.conflicts(state.settings, defaults)
-        scoped_before = self.scoped_defaults
-        self.scoped_defaults = state.scoped_settings.topic_defaults(node_id)
-        self.defaults = restrict_to_level(
-            self.local_defaults
-            | conflicts
-            | topic_defaults.effective_defaults(state.settings, defaults),
-            state.cluster.level,
-        )
-        self.topic_defaults = before.overridden(topic_defaults.filter_topic_settings(self.defaults))
-        return (
-            self.topic_defaults != before
-            or conflicts != conflicts_before
-            or self.scoped_defaults != scoped_before
-        )
 
     def _apply_settings(self) -> None:
         """Apply the cluster-wide settings."""
@@ -416,26 +338,13 @@ class Node:
             effective_value(self.state.settings, self.config, key)
         )
 
-    def _apply_revocations(self) -> None:
-        """Refuse certificates that were revoked, on open connections as well."""
-        if self.server.credentials is not None:
-            self.server.credentials.revoked = self.state.revoked
-            self.server.close_revoked()
-
-    def _apply_grants(self) -> None:
-        """Reauthorize every caller, and complete waiting fetches that the old grants admitted."""
-        self.grants_changed()
-        self.server.due.extend(self.waits.pop_all())
-
     def apply_all_metadata(self) -> None:
         """Apply the whole metadata: after a registration, a fencing or a snapshot."""
         self.backlog.finish()
-        self.wake_jobs()
-        self._apply_defaults()
+        for notify in self._subscribers:
+            notify(None)
+        self.settings.refresh()
         self._apply_settings()
-        self.users_changed()
-        self._apply_revocations()
-        self._apply_grants()
         self._applied_topics.clear()  # treat every partition as changed
         self.fetch_sessions.brokers_changed(self.state.brokers.values())
         known = {
@@ -458,7 +367,7 @@ class Node:
             updates = list(self._changed_partitions(topic))
             count += len(updates)
             if before is not None and _has_same_roles(before, topic):
-                settings = self.topic_settings(topic)
+                settings = self.settings.of_topic(topic)
                 for _, record in updates:
                     if replica := self.replicas.get(record.partition_id):
                         replica.stored.log.apply_settings(settings)
@@ -480,7 +389,7 @@ class Node:
     def _apply_partitions(
         self, topic: TopicRecord, updates: list[tuple[int, PartitionRecord]]
     ) -> None:
-        node_id, settings = self.config.node_id, self.topic_settings(topic)
+        node_id, settings = self.config.node_id, self.settings.of_topic(topic)
         for number, record in updates:
             replica = self.replicas.get(record.partition_id)
             if node_id not in record.replicas:
@@ -626,7 +535,7 @@ class Node:
                 replica.fetches_from = NO_BROKER
                 self.fetchers.follow(replica)
         self.fetch_sessions.remove_partitions(local_ids)
-        self.on_dropped(local_ids)
+        self._on_dropped(local_ids)
         if self._ids_on_disk is not None:
             self._ids_on_disk.update(local_ids)  # recover any remaining records if they return
         if local_ids and self.is_caught_up:

@@ -148,7 +148,7 @@ class DeadLetterWriter:
         if letters:
             stamp, limit = (
                 ProducerStamp(transaction, 0, 0),
-                node.topic_settings(topic).max_message_bytes,
+                node.settings.of_topic(topic).max_message_bytes,
             )
             batches = tuple(encode_letters([*letters.values()], stamp, limit, node.arrival_ms()))
         for encoded in batches:

@@ -100,7 +100,6 @@ class QueueService:
         self._partitions: dict[tuple[str, int], SharePartition] = {}  # by group and partition id
         self._sessions: dict[Connection, dict[tuple[str, str], Session]] = {}
         node.server.on_closed.append(self._on_connection_closed)
-        node.on_dropped = self._on_dropped
         jobs.every(_CHECK_S, "queues", self._check)
 
     # --- members -------------------------------------------------------------------------------
@@ -275,7 +274,7 @@ class QueueService:
 
     # --- background ----------------------------------------------------------------------------
 
-    def _on_dropped(self, partition_ids: list[int]) -> None:
+    def on_dropped(self, partition_ids: list[int]) -> None:
         """Have deleted partitions report their totals now, before a successor has locks to lose."""
         if dropped := set(partition_ids):
             for (_, partition_id), partition in self._partitions.items():

@@ -544,7 +544,6 @@ class MetadataQuorum:
         self.machine.on_restore = node.apply_all_metadata
         self._clock_ms = node.clock_ms
         node.propose = self.propose
-        node.voter_count = lambda: len(self.membership.voters)
 
     async def propose(self, command: Command, *, term: int | None = None) -> Any:
         """Propose a command; return its result once this broker has applied it.

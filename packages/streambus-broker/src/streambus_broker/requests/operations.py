@@ -198,7 +198,7 @@ class OperationsApi:
             await quorum.catch_up(
                 LISTING_CATCH_UP_S
             )  # the default may have been lowered a moment ago
-            default = node.default_replication_factor()
+            default = node.settings.default_replication_factor()
             try:
                 replication_growth.check_factor(
                     node.state, quorum.membership.voters, default, wanted
@@ -354,5 +354,5 @@ class OperationsApi:
         except RefusedError as error:
             return AlterClusterResponse(error.code, error.detail, ())
         present = ClusterSetting(LEVEL, str(node.state.cluster.level), "cluster")
-        listed = list_effective_settings(node.state.settings, node.config, node.defaults)
+        listed = list_effective_settings(node.state.settings, node.config, node.settings.defaults)
         return AlterClusterResponse(0, None, (*listed, present))

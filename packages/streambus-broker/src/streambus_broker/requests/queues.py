@@ -77,6 +77,11 @@ class QueuesApi:
         self._unloaded = await self.service.activate() if has_queues else []
         return None if COORDINATION_TOPIC in self._node.state.topics else _IDLE_S
 
+    def on_dropped(self, partition_ids: list[int]) -> None:
+        """Notify the queues of partitions that this broker no longer holds."""
+        if self._service is not None:
+            self._service.on_dropped(partition_ids)
+
     def close(self) -> None:
         """Fail the waiting requests at shutdown."""
         if self._service is not None:

@@ -11,34 +11,26 @@ from streambus_broker.quorum.staleness import check_metadata_current
 from streambus_broker.requests.audit import NOTE_S, checkpoint_audit_head
 from streambus_broker.requests.authorizer import GrantAuthorizer
 from streambus_broker.requests.certificates import CertificateRenewer
-from streambus_broker.requests.meters import Meters
 from streambus_broker.security.audit import MAINTENANCE_INTERVAL_S
 from streambus_broker.security.loader import RELOAD_S
 from streambus_broker.security.principal import BROKER
 from streambus_protocol import AlterMemberRequest
 
 if TYPE_CHECKING:
+    from streambus_broker.controller.state import MetadataDelta
     from streambus_broker.jobs import Jobs
     from streambus_broker.network.calls import Call
     from streambus_broker.partitions.node import Node
     from streambus_broker.quorum.metadata import MetadataQuorum
     from streambus_broker.requests.logins import Authenticator
+    from streambus_broker.requests.meters import Meters
     from streambus_broker.requests.pipeline import Pipeline
     from streambus_broker.telemetry.logs import Logger
 
 
-def install_authorizer(
-    node: Node, quorum: MetadataQuorum, pipeline: Pipeline, logins: Authenticator
-) -> None:
-    """Turn on quotas; also authentication and authorisation, if the broker has certificates."""
-    credentials, meters = node.server.credentials, Meters(node.state)
-
-    def apply_rules() -> None:
-        pipeline.set_meters(meters if meters.refresh() else None)
-        node.server.admission.set_rates(connection_rates(node.state.client_quotas))
-
-    node.grants_changed = apply_rules
-    apply_rules()
+def install_authorizer(node: Node, quorum: MetadataQuorum, pipeline: Pipeline) -> None:
+    """Turn on authentication and authorisation, if the broker has certificates."""
+    credentials = node.server.credentials
     if credentials is None:
         return
     pipeline.set_authorizer(
@@ -46,8 +38,31 @@ def install_authorizer(
     )
     pipeline.check_current = partial(_check_change, node, quorum)
     node.server.may_import = lambda caller: is_allowed(node.state, caller, "operate", "cluster", "")
-    node.users_changed = logins.users_changed
     credentials.on_reload = node.server.close_revoked
+
+
+def apply_credentials(node: Node, logins: Authenticator, changes: MetadataDelta | None) -> None:
+    """Close the connections whose password or certificate is no longer valid."""
+    if node.server.credentials is None:
+        return
+    if changes is None or changes.users is not None:
+        logins.users_changed()
+    if changes is None or changes.revoked is not None:
+        node.server.credentials.revoked = node.state.revoked
+        node.server.close_revoked()
+
+
+def apply_rules(
+    node: Node, pipeline: Pipeline, meters: Meters, changes: MetadataDelta | None
+) -> None:
+    """Raise the access version, apply quotas, and complete fetches that the old rules admitted."""
+    if changes is None or any(
+        each is not None
+        for each in (changes.grants, changes.acls, changes.quotas, changes.client_quotas)
+    ):
+        pipeline.set_meters(meters if meters.refresh() else None)
+        node.server.admission.set_rates(connection_rates(node.state.client_quotas))
+        node.server.due.extend(node.waits.pop_all())
 
 
 def _check_change(node: Node, quorum: MetadataQuorum, call: Call, message: Any) -> None:

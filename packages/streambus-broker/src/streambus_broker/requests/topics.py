@@ -144,11 +144,11 @@ class TopicsApi:
         command = CreateTopic(
             topic.name,
             self._new_topic_id(topic),
-            node.default_partitions() if topic.partitions == -1 else topic.partitions,
-            node.default_replication_factor()
+            node.settings.default_partitions() if topic.partitions == -1 else topic.partitions,
+            node.settings.default_replication_factor()
             if topic.replication_factor == -1
             else topic.replication_factor,
-            node.creation_settings() | overrides,
+            node.settings.creation_settings() | overrides,
             node.config.partitions_max,
             grows=topic.replication_factor == -1
             and not topic.assignments
@@ -186,7 +186,7 @@ class TopicsApi:
 
         Defaults can change later, so the leader also checks each delay against the retention.
         """
-        settings = self._node.topic_settings(topic)
+        settings = self._node.settings.of_topic(topic)
         if topic.overrides.get("delay_ms_max") and settings.delay_ms_max >= settings.age_ms_max:
             raise RefusedError(
                 ErrorCode.INVALID_CONFIG,
@@ -212,8 +212,11 @@ class TopicsApi:
 
     async def _create_default(self, name: str) -> None:
         node = self._node
-        partitions, factor = node.default_partitions(), node.default_replication_factor()
-        topic_id, overrides = node.random.randbytes(16), node.creation_settings()
+        partitions, factor = (
+            node.settings.default_partitions(),
+            node.settings.default_replication_factor(),
+        )
+        topic_id, overrides = node.random.randbytes(16), node.settings.creation_settings()
         limit, grows = node.config.partitions_max, will_grow(node.state)
         await self._quorum.propose(
             CreateTopic(name, topic_id, partitions, factor, overrides, limit, grows=grows)
@@ -260,7 +263,7 @@ class TopicsApi:
         if topic is None:
             detail = f"topic {name[:300]!r} does not exist"
             return TopicSettings(ErrorCode.UNKNOWN_TOPIC, detail, ())
-        effective = node.topic_settings(topic)
+        effective = node.settings.of_topic(topic)
         settings = []
         for key in settings_of(EffectiveSettings):
             source = "topic" if key in topic.overrides else "broker"

@@ -127,7 +127,7 @@ class StatusReporter:
         is_replaced = membership.storage_of(node_id) not in (None, self._quorum.storage_id)
         if is_replaced and membership.is_voter(node_id):
             yield "voter_replaced", "its metadata log was replaced"
-        for key in node.conflicting_defaults:
+        for key in node.settings.conflicting_defaults:
             yield "defaults_conflict", SETTING_NAMES[key]
 
     def _peer_conditions(self) -> Iterator[BrokerCondition]:

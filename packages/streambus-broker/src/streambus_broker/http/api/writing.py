@@ -86,7 +86,7 @@ class Write:
     async def _prepare(self, body: bytes, media_type: str) -> dict[int, list[Batch]]:
         gateway, node, query = self._gateway, self._gateway.node, self._gateway.query
         topic = await gateway.retry(partial(gateway.find_topic, create=True))
-        settings = node.topic_settings(topic)
+        settings = node.settings.of_topic(topic)
         arrival_ms, key_bytes = node.arrival_ms(), len((query["key"] or "").encode())
         available = [number for number, each in enumerate(topic.partitions) if each.leader >= 0]
         keyless, now_ms = node.random.choice(available or [0]), node.clock_ms()

@@ -38,7 +38,7 @@ async def settings_page(page: PageRequest) -> Context:
     """Build the template context."""
     topic = page.topic()
     page.connection.authorize(DescribeTopicsRequest((topic.name,)))
-    settings, known = page.broker.node.topic_settings(topic), settings_of(TopicSettings)
+    settings, known = page.broker.node.settings.of_topic(topic), settings_of(TopicSettings)
     rows = []
     for name, (_, default, facts) in known.items():
         value = getattr(settings, name)

@@ -105,7 +105,7 @@ async def topic_page(page: PageRequest) -> Context:
         "living": page.broker.node.state.live_brokers,
         "size_bytes": _sum([each.size_bytes for each in extents]),
         "count": None if page.param("only") else await count_records(page, topic.name, extents),
-        "retention": describe_retention(page.broker.node.topic_settings(topic))
+        "retention": describe_retention(page.broker.node.settings.of_topic(topic))
         if page.is_authorized("inspect", "topic", topic.name)
         else "",
         "subjects": subjects_of_topic(page, topic.name),

@@ -117,9 +117,9 @@ class ConfigEntries:
         self._own = stored_values(node.state, BROKER, str(node.config.node_id))
         self._shared = stored_values(node.state, BROKER, ALL_BROKERS)
         self._static = {
-            DEFAULT_PREFIX + key: node.defaults[key]
+            DEFAULT_PREFIX + key: node.settings.defaults[key]
             for key, built_in in BUILT_IN.items()
-            if node.defaults[key] != built_in and DEFAULT_PREFIX + key not in self._shared
+            if node.settings.defaults[key] != built_in and DEFAULT_PREFIX + key not in self._shared
         }
         if (
             node.state.cluster.level < Feature.EXTENDED_SETTINGS.level
@@ -195,10 +195,10 @@ class ConfigEntries:
         scheme = "PLAINTEXT" if node.server.credentials is None else secured
         host, port = node.kafka_advertised
         host = f"[{host}]" if ":" in host else host
-        factor = node.default_replication_factor()
+        factor = node.settings.default_replication_factor()
         internal = node.state.topics.get(COORDINATION_TOPIC)
         internal_factor = factor if internal is None else internal.replication_factor
-        retention_ms = int(node.defaults["group_retention_ms"])
+        retention_ms = int(node.settings.defaults["group_retention_ms"])
         yield "node.id", _INT, config.node_id
         yield "broker.id", _INT, config.node_id
         yield "broker.rack", _STRING, config.rack or None
@@ -208,7 +208,7 @@ class ConfigEntries:
         yield "listener.security.protocol.map", _STRING, f"{scheme}:{scheme}"
         yield "authorizer.class.name", _STRING, "" if scheme == "PLAINTEXT" else "streambus"
         yield "log.dirs", _LIST, str(Path(config.data_dir).absolute())
-        yield "num.partitions", _INT, node.default_partitions()
+        yield "num.partitions", _INT, node.settings.default_partitions()
         yield "default.replication.factor", _INT, factor
         yield "offsets.retention.minutes", _INT, max(1, retention_ms // MINUTE_MS)
         yield "offsets.topic.replication.factor", _SHORT, internal_factor
@@ -226,9 +226,9 @@ class ConfigEntries:
         if setting is None:
             return []
         if name == MIN_IN_SYNC:
-            minimum = self._node.topic_defaults.min_insync_replicas
+            minimum = self._node.settings.topic_defaults.min_insync_replicas
             if minimum == -1:
-                minimum = self._node.default_replication_factor() // 2 + 1
+                minimum = self._node.settings.default_replication_factor() // 2 + 1
             return [*self._shared_minimum(), Synonym(name, str(minimum), Source.STATIC)]
         layers = {
             Source.BROKER: self._own,

@@ -260,8 +260,8 @@ class IncrementalAlterConfigsTranslation(DirectHandler):
         Starting from Kafka's built-in ``delete`` would enable retention on compacted topics.
         """
         if scope == TOPIC and (topic := self.node.state.topics.get(name)):
-            return {"cleanup_policy": self.node.topic_settings(topic).cleanup_policy}
-        return {DEFAULT_PREFIX + "cleanup_policy": self.node.topic_defaults.cleanup_policy}
+            return {"cleanup_policy": self.node.settings.of_topic(topic).cleanup_policy}
+        return {DEFAULT_PREFIX + "cleanup_policy": self.node.settings.topic_defaults.cleanup_policy}
 
     def _new_values(self, scope: str, stored: Values, configs: Any) -> dict[str, str | None]:
         return {each.name: apply_operation(scope, stored, *each) for each in configs}

@@ -162,10 +162,10 @@ class CreateTopicsTranslation(_TopicChanges):
         if len(self._items) > _DESCRIBED_MAX:
             return row._replace(topic_config_error_code=KafkaErrorCode.POLICY_VIOLATION)
         count, factor = native.partitions, native.replication_factor
-        factor = node.default_replication_factor() if factor == -1 else factor
-        entries = self._entries.of_topic(node.creation_settings() | native.config, factor)
+        factor = node.settings.default_replication_factor() if factor == -1 else factor
+        entries = self._entries.of_topic(node.settings.creation_settings() | native.config, factor)
         return row._replace(
-            num_partitions=node.default_partitions() if count == -1 else count,
+            num_partitions=node.settings.default_partitions() if count == -1 else count,
             replication_factor=factor,
             configs=tuple(
                 create_topics.CreatableTopicConfigs(each.name, each.value, False, each.source)
