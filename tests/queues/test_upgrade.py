@@ -11,8 +11,7 @@ from streambus_client import Admin, Producer, QueueConsumer, Retry
 from streambus_client.errors import ClientError, InvalidDelayError, UnsupportedByBrokerError
 from streambus_protocol import AlterSettingsRequest, ErrorCode, QueueFetchRequest, QueuePartition
 from tests.broker.raw import RawClient
-from tests.cluster.controller.test_mixed_releases import prefix_of
-from tests.releases.archive import installed
+from tests.releases.archive import installed, prefix_of
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.timeout(400)

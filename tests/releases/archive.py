@@ -57,3 +57,8 @@ def installed_from(source, folder, *more, extras=""):
     run(*UV, "venv", "--quiet", "--python", sys.executable, folder / "venv", cwd=folder)
     run(*UV, "pip", "install", "--quiet", "--python", python, *wanted, *more, cwd=folder)
     return python
+
+
+def prefix_of(python: Path) -> tuple[str, ...]:
+    """The command prefix that puts another environment's Python in the place of this one."""
+    return "env", "-u", "PYTHONPATH", "sh", "-c", 'shift; exec "$0" "$@"', str(python)

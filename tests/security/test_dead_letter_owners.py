@@ -100,12 +100,25 @@ def test_user_who_enables_copies_is_an_owner_until_the_topic_is_set_again(site):
     assert queue.letters() == [b"salary"]
 
 
+def test_only_managers_see_the_owner_and_no_user_chooses_it(site):
+    queue = Queue(site)
+    site.permit(MANAGE, WRITE)
+    listed = queue.change_as_bob(dead_letter_topic=queue.dead).settings
+    own = {each.key: each.value for each in listed if each.source == "group"}
+    assert "bob" in own[OWNER_KEYS[0]]
+    assert queue.change_as_bob(**own).settings == listed
+    for key in OWNER_KEYS:
+        for value in (None, own[OWNER_KEYS[0]].replace("bob", "admin")):
+            assert queue.change_as_bob(**{key: value}).error == ErrorCode.INVALID_CONFIG
+            assert queue.change_as_bob(**own | {key: value}).settings == listed
+    site.permit("read group:*")
+    assert {each.key for each in {*listed} - {*queue.change_as_bob().settings}} == {OWNER_KEYS[0]}
+
+
 def test_held_job_can_be_redriven_after_the_topic_is_unset(site):
     queue = Queue(site)
     site.permit(MANAGE, WRITE)
-    assert "owner" not in str(queue.change_as_bob(dead_letter_topic=queue.dead))
-    for key in OWNER_KEYS:
-        assert queue.change_as_bob(**{key: None}).error == ErrorCode.INVALID_CONFIG
+    assert not queue.change_as_bob(dead_letter_topic=queue.dead).error
     queue.check_failed_job_is_held()
     queue.change_as_bob(dead_letter_topic=None)
     wait_until(lambda: queue.status().dead == 1)

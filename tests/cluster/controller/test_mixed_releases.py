@@ -11,7 +11,7 @@ from streambus_broker.controller.commands import LEVEL_MAX
 from streambus_broker.demo.cluster import ClusterProcesses, local_addresses
 from streambus_client import Admin
 from tests.cluster.background_load import TOPIC, Loads
-from tests.releases.archive import installed, installed_from
+from tests.releases.archive import installed, installed_from, prefix_of
 from tests.repository.conftest import ROOT
 from tests.support.command_line import streambus
 
@@ -22,11 +22,6 @@ EARLIER = "12d05ce1"
 """The commit of the newest release."""
 EARLIER_LEVEL = 2
 PARTITIONS = 3
-
-
-def prefix_of(python: Path) -> tuple[str, ...]:
-    """The command prefix that puts another environment's Python in the place of this one."""
-    return "env", "-u", "PYTHONPATH", "sh", "-c", 'shift; exec "$0" "$@"', str(python)
 
 
 @pytest.fixture(scope="module")

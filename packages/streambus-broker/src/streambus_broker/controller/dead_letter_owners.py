@@ -10,7 +10,7 @@ Rules:
 - A setting has no owner if it comes from the user ``admin``, a cluster link, an unauthenticated
   client, or a release that stored no owners.
 
-An owner is a hidden group setting: the JSON array ``[topic, user, host, readable patterns]``. Every
+An owner is a group setting: the JSON array ``[topic, user, host, readable patterns]``. Every
 release with queues stores unknown keys with Kafka's prefix, so owners need no cluster level. Such a
 release may change the dead letter topic and leave the owner, which therefore counts only for the
 topic that it names.
@@ -37,7 +37,7 @@ if TYPE_CHECKING:
 _TOPIC_OWNER = KAFKA_PREFIX + "errors.deadletterqueue.topic.owner"
 _COPY_OWNER = KAFKA_PREFIX + "errors.deadletterqueue.copy.owner"
 OWNER_KEYS = (_TOPIC_OWNER, _COPY_OWNER)
-"""Clients can neither read nor change these settings."""
+"""The group's managers can read these settings, but only the broker writes them."""
 
 
 def target_of(state: ClusterState, group: str, changes: Mapping[str, object]) -> str:
@@ -51,7 +51,7 @@ def target_of(state: ClusterState, group: str, changes: Mapping[str, object]) ->
 def owner_changes(
     state: ClusterState, caller: Principal | None, group: str, changes: Mapping[str, object]
 ) -> dict[str, str | None]:
-    """The hidden settings to store together with a caller's changes."""
+    """The owner settings to store together with a caller's changes."""
     owner, target = None, target_of(state, group, changes)
     if target and caller is not None and caller.kind == USER and caller.name != ADMIN:
         grants = effective_grants(state.grants, caller.name)
@@ -71,7 +71,8 @@ def check_owners(state: ClusterState, group: str, source: str, target: str) -> N
     stored = state.scoped_settings.get(GROUP, group)
     if target != stored.get("dead_letter_topic"):
         raise RefusedError(ErrorCode.INVALID_CONFIG, "dead_letter_topic has just changed")
-    for text in (str(stored[key]) for key in OWNER_KEYS if key in stored):
+    keys = (_TOPIC_OWNER,) if stored.get("dead_letter_copy") == "false" else OWNER_KEYS
+    for text in (str(stored[key]) for key in keys if key in stored):
         chosen, user, host, patterns = json.loads(text)
         owner = Principal("", USER, user, host)
         if chosen == target and not _may_copy(state, owner, patterns, source, target):

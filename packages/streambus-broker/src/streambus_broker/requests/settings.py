@@ -12,6 +12,7 @@ from streambus_broker.config.scoped import (
 )
 from streambus_broker.config.table import format_setting, settings_of
 from streambus_broker.controller import state_machine
+from streambus_broker.controller.acl_checks import is_allowed
 from streambus_broker.controller.commands import AlterSettings
 from streambus_broker.controller.dead_letter_owners import OWNER_KEYS, owner_changes
 from streambus_broker.controller.setting_changes import check_level, check_name, stored_values
@@ -50,11 +51,13 @@ async def alter_settings(
         "cluster": stored_values(node.state, scope, ALL_BROKERS),
         scope: stored_values(node.state, scope, name) if name else {},
     }
+    # Earlier releases list the owners, and `create_queue` waits until all brokers list the same.
+    sees_owners = is_allowed(node.state, call.connection.principal, "manage", "group", name)
     found = {
         key: ClusterSetting(key, format_setting(value), source)
         for source, values in layers.items()
         for key, value in values.items()
-        if key not in OWNER_KEYS
+        if sees_owners or key not in OWNER_KEYS
     }
     return AlterSettingsResponse(0, None, tuple(found.values()))
 
@@ -69,7 +72,9 @@ async def _change(
     state, scope, texts = node.state, request.scope, request.changes
     if len(texts) > _CHANGES_MAX or any(len(key) > _KEY_CHARACTERS_MAX for key in texts):
         raise RefusedError(ErrorCode.INVALID_CONFIG, "too many settings, or too long a name")
-    if not texts.keys().isdisjoint(OWNER_KEYS):
+    if "dead_letter_topic" in texts:  # a client may write back all settings that it has read
+        texts = {key: text for key, text in texts.items() if key not in OWNER_KEYS}
+    elif not texts.keys().isdisjoint(OWNER_KEYS):
         raise RefusedError(ErrorCode.INVALID_CONFIG, "set dead_letter_topic to change its owner")
     changes = {key: parse_scoped_setting(scope, key, text) for key, text in texts.items()}
     stored = stored_values(state, scope, request.name)
