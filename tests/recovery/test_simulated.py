@@ -147,7 +147,8 @@ def test_ids_and_epochs_that_the_lost_brokers_issued_are_not_reused():
         node = site.host[node_id].node
         known = node.state.schemas
         schema = SchemaRecord(known.next_id, "AVRO", b"digest", '"int"')
-        await node.propose(ChangeSchemas(known.revision, (schema,), {}, known.next_id + 1))
+        quorum = site.host[node_id].broker.quorum
+        await quorum.propose(ChangeSchemas(known.revision, (schema,), {}, known.next_id + 1))
         old, new = node.state.partition("t", 0), node.state.partition("new", 0)
         [(producer_id, *_)] = node.logs["new", 0].producers.last_batches()
         return old.leader_epoch, new.leader_epoch, new.partition_id, producer_id, schema.schema_id

@@ -76,7 +76,7 @@ def test_offsets_committed_by_topic_id_do_not_reach_a_recreated_topic():
 
         async def recreate():
             await running.broker.clear()
-            await node.propose(CreateTopic("t", b"1" * 16, 2, 1, {}, 100))
+            await running.broker.quorum.propose(CreateTopic("t", b"1" * 16, 2, 1, {}, 100))
             queue.release()
 
         asyncio.run_coroutine_threadsafe(queue.acquire(), node.loop).result()

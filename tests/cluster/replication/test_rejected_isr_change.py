@@ -34,14 +34,15 @@ def test_rejected_isr_change_commits_replicated_records() -> None:
         hosts.kill(follower, power_loss=False)
         await cluster.until(lambda: follower.node_id not in node.state.live_brokers, "it is fenced")
 
-        propose, asked, arrives = node.propose, asyncio.Event(), asyncio.Event()
+        quorum = leader.broker.quorum
+        propose, asked, arrives = quorum.propose_with_warnings, asyncio.Event(), asyncio.Event()
 
-        async def slowly(command: c.Command) -> Any:
+        async def slowly(command: c.Command, **options: Any) -> Any:
             asked.set()
             await arrives.wait()
-            return await propose(command)
+            return await propose(command, **options)
 
-        node.propose = slowly
+        quorum.propose_with_warnings = slowly
         hosts.start(follower)
         await cluster.until(asked.is_set, "the leader asks for the follower")
         hosts.kill(follower, power_loss=False)

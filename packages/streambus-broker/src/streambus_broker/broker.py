@@ -23,13 +23,11 @@ from streambus_broker.config.advertised import check_advertised
 from streambus_broker.controller.commands import DeleteTopic
 from streambus_broker.controller.settings_resolver import SettingsResolver
 from streambus_broker.controller.state import ClusterState
-from streambus_broker.coordinators.add_partitions import AddPartitionsManager
 from streambus_broker.coordinators.end_offsets import LAG_REFRESH_INTERVAL_S, LagTracker
 from streambus_broker.coordinators.service import CHECK_INTERVAL_S as COORDINATE_S
 from streambus_broker.coordinators.service import EXPIRE_S, CoordinatorService
 from streambus_broker.coordinators.txn.hanging import CHECK_S as HANGING_S
 from streambus_broker.coordinators.txn.hanging import HangingTransactions
-from streambus_broker.coordinators.txn.markers import MarkerSender
 from streambus_broker.data_directory import DataDirectory
 from streambus_broker.environment import Environment, steady_clock_s
 from streambus_broker.errors import DataDirectoryError, RefusedError, StoredStateError
@@ -309,11 +307,10 @@ class Broker(BrokerAliases):
         from streambus_broker.kafka.connection import KafkaConnection  # imported only if used
         from streambus_broker.kafka.group.service import KafkaGroups
 
-        config, node, pipeline = self.config, self.node, self.pipeline
-        groups = KafkaGroups(node, self.coordinators, self.queues)
-        self.kafka_address = await server.open_port(
-            config.kafka_listen, "kafka_listen", lambda: KafkaConnection(node, pipeline, groups)
-        )
+        config, node, propose = self.config, self.node, self.quorum.propose
+        groups = KafkaGroups(node, self.coordinators, self.queues, propose)
+        connect = partial(KafkaConnection, node, self.pipeline, groups, propose)
+        self.kafka_address = await server.open_port(config.kafka_listen, "kafka_listen", connect)
         node.kafka_advertised = split_address(config.kafka_advertise or self.kafka_address)
 
     async def _create_components(self, server: DataServer) -> None:
@@ -346,17 +343,8 @@ class Broker(BrokerAliases):
         )
         server.steady_s = node.steady_s
         self.quorum = quorum = MetadataQuorum(
-            config.node_id,
-            origin,
-            tree=self.meta_tree,
-            state=state,
-            random=random,
-            logger=node.cluster_logger,
-            steady_s=node.steady_s,
-            gone=lambda broker_id: self.control.on_broker_down(broker_id),
-            credentials=server.credentials,
+            node, origin, tree=self.meta_tree, gone=lambda peer: self.control.on_broker_down(peer)
         )
-        quorum.attach_node(node)
         server.admission.peers = quorum.transport.peer_ips
         quorum.machine.broken = self._on_metadata_failure
         quorum.transport.on_superseded = lambda error: self._fail(self._directory.superseded(error))
@@ -364,13 +352,8 @@ class Broker(BrokerAliases):
         self.registration = Registration(node, quorum, control, identity.storage_id)
         quorum.before_add_voter = self.registration.before_second_voter
         quorum.transport.on_activity = self.registration.send_if_due
-        self.handlers = table.make_handlers(node)
-        self.coordinators = CoordinatorService(node, MarkerSender(node, quorum.transport))
-        partition_adder = AddPartitionsManager(node, self.coordinators, quorum.transport)
-        node.add_to_transaction, node.release_offsets = (
-            partition_adder.add_to_transaction,
-            self.coordinators.apply_marker,
-        )
+        self.coordinators = CoordinatorService(node, quorum.transport)
+        self.handlers = table.make_handlers(node, self.coordinators)
         self.ends = LagTracker(node, self.coordinators, quorum.transport)
         self.logins = Authenticator(node, self.logger("network"))
         self.schemas = Registry(node, quorum)
@@ -390,7 +373,7 @@ class Broker(BrokerAliases):
             *table.record_rows(node, quorum, self.handlers),
             *table.topic_rows(node, quorum, self.schemas),
             *table.group_rows(node, quorum, self.coordinators),
-            *table.transaction_rows(node, self.coordinators, partition_adder),
+            *table.transaction_rows(node, self.coordinators),
             *table.operator_rows(node, quorum, self.status),
             *table.security_rows(node, quorum, self.logins),
             *table.replication_rows(node, quorum, control),
@@ -413,7 +396,7 @@ class Broker(BrokerAliases):
         housekeeping = Housekeeping(node, self.logger("retention"), quorum.server.take_snapshot)
         self._housekeeping = housekeeping
         compactor = Compactor(node, self.logger("retention"))
-        in_sync = IsrUpdater(node)
+        in_sync = IsrUpdater(node, quorum.propose)
         storage = StorageWatch(node, quorum, self.data_tree, self.meta_tree)
         self.scrubber = scrub(
             jobs, node, quorum, self.meta_tree, self._environment.aside, self.logger
@@ -440,7 +423,7 @@ class Broker(BrokerAliases):
         jobs.every(LAG_REFRESH_INTERVAL_S, "group_lag", self.ends.refresh)
         jobs.every(CHECK_INTERVAL_S, "watch_storage", storage.check)
         jobs.every(STALLS_S, "watch_stalls", self.status.check)
-        jobs.every(STAMP_S, "stamp_directory", node.stamps.check)
+        jobs.every(STAMP_S, "stamp_directory", partial(node.stamps.check, quorum.propose))
         jobs.every(COMPARE_S, "compare_logs", LogComparison(node, quorum).check)
         jobs.every(REPORT_S, "topic_defaults", DefaultsReporter(node, quorum).check)
         outage = OutageLogger(self._cluster_problem, node.cluster_logger, node.steady_s)

@@ -96,6 +96,7 @@ class Environment:
         object_store: Opens the backup folder or bucket at a URL; None to use real storage.
         disk_space: Returns the free and the total bytes of ``file_system``, or None if unknown.
         unmocked_ms: Returns the real time while a test mocks ``clock_ms``, and otherwise None.
+        restart: Shuts the process down cleanly and starts it again; None if the broker is embedded.
     """
 
     clock_ms: Callable[[], int] = wall_clock_ms
@@ -106,6 +107,7 @@ class Environment:
     object_store: Callable[[str], ObjectStore] | None = None
     disk_space: Callable[[], tuple[int, int] | None] = lambda: None
     unmocked_ms: Callable[[], int | None] = lambda: None
+    restart: Callable[[], None] | None = None
 
     def measure_disk(self, path: str) -> tuple[int, int] | None:
         """The free and the total bytes of a path's disk; None if they are unknown."""

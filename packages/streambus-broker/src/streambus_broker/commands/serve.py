@@ -116,18 +116,19 @@ def run(config: BrokerConfig, log_stream: TextIO) -> bool:
 
 async def _serve(config: BrokerConfig, log_stream: TextIO) -> bool:
     from streambus_broker.broker import Broker
+    from streambus_broker.environment import Environment, steady_clock_s
 
     loop = asyncio.get_running_loop()
     stop, restart = asyncio.Event(), asyncio.Event()
     stop_on_signals(loop, stop)
-    async with Broker(config, log_stream=log_stream) as broker:
+    environment = Environment(steady_s=steady_clock_s, restart=restart.set)
+    async with Broker(config, doors=environment, log_stream=log_stream) as broker:
         # The first line on stdout tells scripts where the broker listens, as soon as it does.
         text = f"listening on {broker.address}\n"
         if broker.kafka_address:
             text += f"listening for Kafka's clients on {broker.kafka_address}\n"
         with contextlib.suppress(OSError):  # a full or closed stream must not stop the broker
             os.write(sys.stdout.fileno(), text.encode())
-        broker.node.restart = restart.set
         notify("READY=1")
         tune_collector()
         collections = FullCollections(lambda: _count_items(broker))

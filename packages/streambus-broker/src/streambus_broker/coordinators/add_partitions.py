@@ -18,9 +18,9 @@ from streambus_protocol import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Awaitable, Callable, Sequence
 
-    from streambus_broker.coordinators.service import CoordinatorService
+    from streambus_broker.coordinators.coordinator import Coordinator
     from streambus_broker.partitions.node import Node
     from streambus_broker.quorum.raft_transport import RaftTransport
     from streambus_protocol import Enlistment
@@ -33,15 +33,18 @@ class AddPartitionsManager:
 
     Args:
         node: This broker.
-        coordinators: This broker's coordinators.
+        wait_loaded: Returns the local coordinator of a partition, once it has loaded.
         transport: The connections to other brokers.
     """
 
     def __init__(
-        self, node: Node, coordinators: CoordinatorService, transport: RaftTransport
+        self,
+        node: Node,
+        wait_loaded: Callable[[int], Awaitable[Coordinator]],
+        transport: RaftTransport,
     ) -> None:
         self._node = node
-        self._coordinators = coordinators
+        self._wait_loaded = wait_loaded
         self._transport = transport
 
     async def add_to_transaction(self, requested: Sequence[Enlistment]) -> list[PartitionAnswer]:
@@ -95,7 +98,7 @@ class AddPartitionsManager:
             RefusedError: The coordinator is on another broker, this broker or the sender has stale
                 metadata, or the write's outcome is unknown.
         """
-        coordinator = await self._coordinators.wait_loaded(number)
+        coordinator = await self._wait_loaded(number)
         check_leader(self._node.state, broker_id, requested)
         responses = coordinator.transactor.add_to_transaction(requested)
         await coordinator.committed()

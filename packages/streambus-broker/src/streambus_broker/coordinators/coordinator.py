@@ -75,6 +75,7 @@ if TYPE_CHECKING:
     from streambus_broker.network.calls import Call
     from streambus_broker.network.connection import Connection
     from streambus_broker.network.steps import Steps
+    from streambus_broker.partitions.interfaces import AddToTransaction
     from streambus_broker.partitions.node import Node
     from streambus_broker.partitions.replica import Replica
     from streambus_protocol import CommitOffsetsRequest, GroupHeartbeatRequest
@@ -98,6 +99,7 @@ class Coordinator:
         replay: The replay of the partition's log so far.
         catalogue: Returns the current topics.
         markers: Sends transaction markers to partitions.
+        add_to_transaction: Adds partitions to transactions at any coordinator.
 
     Attributes:
         shard: The group and transaction state built from the log.
@@ -114,13 +116,14 @@ class Coordinator:
         replay: Replay,
         catalogue: Callable[[], TopicCatalog],
         markers: MarkerSender,
+        add_to_transaction: AddToTransaction,
     ) -> None:
         self.shard = replay.shard
         self.loaded = False
         self.foreign: set[str] = set()
         self._node = node
         self.replica = replica
-        self.transactor = TransactionCoordinator(node, self, markers)
+        self.transactor = TransactionCoordinator(node, self, markers, add_to_transaction)
         self._leading = replica.leading
         self._replay = replay
         self._catalogue = catalogue

@@ -6,12 +6,14 @@ import asyncio
 import contextlib
 from typing import TYPE_CHECKING
 
+from streambus_broker.coordinators.add_partitions import AddPartitionsManager
 from streambus_broker.coordinators.commit_pause import CommitGate
 from streambus_broker.coordinators.coordinator import Coordinator
 from streambus_broker.coordinators.entries import State
 from streambus_broker.coordinators.group.assignor import AssignablePartition
 from streambus_broker.coordinators.group.membership import TopicCatalog
 from streambus_broker.coordinators.replay import Replay
+from streambus_broker.coordinators.txn.markers import MarkerSender
 from streambus_broker.errors import RefusedError
 from streambus_broker.network.calls import TimeSlice
 from streambus_protocol import (
@@ -28,10 +30,10 @@ if TYPE_CHECKING:
     from streambus_broker.controller.records import TopicRecord
     from streambus_broker.coordinators.entries import TransactionValue
     from streambus_broker.coordinators.shard import Group
-    from streambus_broker.coordinators.txn.markers import MarkerSender
     from streambus_broker.log.partition import PartitionLog
     from streambus_broker.network.connection import Connection
     from streambus_broker.partitions.node import Node
+    from streambus_broker.quorum.raft_transport import RaftTransport
     from streambus_protocol import TransactionMarker
 
 CHECK_INTERVAL_S = 0.25
@@ -47,18 +49,20 @@ class CoordinatorService:
 
     Args:
         node: This broker.
-        markers: Sends transaction markers to partitions.
+        transport: The connections to other brokers.
 
     Attributes:
         markers: Sends transaction markers for all coordinators.
+        add_partitions: Adds partitions to transactions at any coordinator.
         commit_gate: Pauses transaction commits for backups.
         on_loaded: If set, called with each coordinator that has replayed its log.
     """
 
-    def __init__(self, node: Node, markers: MarkerSender) -> None:
+    def __init__(self, node: Node, transport: RaftTransport) -> None:
         self.on_loaded: Callable[[Coordinator], object] | None = None
         self._node = node
-        self.markers = markers
+        self.markers = MarkerSender(node, transport, self.apply_marker)
+        self.add_partitions = AddPartitionsManager(node, self.wait_loaded, transport)
         self.commit_gate = CommitGate(node, self._all_loaded)
         self._by_partition: dict[int, Coordinator] = {}
         self._loading: dict[int, asyncio.Task[None]] = {}
@@ -200,7 +204,8 @@ class CoordinatorService:
             return None  # a restore is filling the log: the state is incomplete
         replay = self._replay(number, replica.stored.log)
         del self._replays[number]  # the coordinator's appends may never be committed
-        coordinator = Coordinator(self._node, replica, replay, self.catalogue, self.markers)
+        add = self.add_partitions.add_to_transaction
+        coordinator = Coordinator(self._node, replica, replay, self.catalogue, self.markers, add)
         self._by_partition[number] = coordinator
         if not self._load(number, coordinator):
             self._loading[number] = self._node.loop.create_task(

@@ -48,6 +48,7 @@ if TYPE_CHECKING:
     from streambus_broker.coordinators.entries import Entry, OffsetUpdate
     from streambus_broker.coordinators.runtime import CoordinatorRuntime
     from streambus_broker.coordinators.txn.markers import MarkerSender
+    from streambus_broker.partitions.interfaces import AddToTransaction
     from streambus_broker.partitions.node import Node
     from streambus_protocol import EndTransactionRequest, OpenTransaction, TransactionMarker
 
@@ -70,8 +71,15 @@ class TransactionCoordinator:
         offset_requests: Orders their offset commits, which may use another connection.
     """
 
-    def __init__(self, node: Node, coordinator: CoordinatorRuntime, markers: MarkerSender) -> None:
+    def __init__(
+        self,
+        node: Node,
+        coordinator: CoordinatorRuntime,
+        markers: MarkerSender,
+        add_partitions: AddToTransaction,
+    ) -> None:
         self._node = node
+        self._add_partitions = add_partitions
         self._coordinator = coordinator
         self._markers = markers
         has_predecessor = coordinator.replica.stored.log.next_offset > 0
@@ -371,7 +379,7 @@ class TransactionCoordinator:
         number = leading.added_transactions.begin_request(transaction_id)
         where = (replica.partition_id, replica.topic, replica.partition)
         leader_epoch = replica.record.leader_epoch
-        [response] = await self._node.add_to_transaction(
+        [response] = await self._add_partitions(
             [Enlistment(transaction_id, epoch, *where, "", True, user, leader_epoch)]
         )
         accepted = not response.error

@@ -61,6 +61,7 @@ if TYPE_CHECKING:
     from streambus_broker.kafka.table import ApiSpec
     from streambus_broker.kafka.translation import Translation
     from streambus_broker.network.calls import Call, Meter
+    from streambus_broker.partitions.interfaces import Propose
     from streambus_broker.partitions.node import Node
     from streambus_broker.requests.pipeline import Pipeline
 
@@ -246,6 +247,7 @@ class KafkaConnection(Connection):
         "_mechanism",
         "_node",
         "_pipeline",
+        "_propose",
         "_response_queue",
         "origin",
         "sends_without_acks",
@@ -257,9 +259,12 @@ class KafkaConnection(Connection):
     needs_handshake = False
     sees_coordination_topic = False
 
-    def __init__(self, node: Node, pipeline: Pipeline, groups: KafkaGroups) -> None:
+    def __init__(
+        self, node: Node, pipeline: Pipeline, groups: KafkaGroups, propose: Propose
+    ) -> None:
         super().__init__(node.server)
         self._groups = groups
+        self._propose = propose
         self._node = node
         self._pipeline = pipeline
         self._decoder = kafka.FrameDecoder(node.server.handshake_bytes_max)
@@ -526,6 +531,7 @@ class KafkaConnection(Connection):
             if isinstance(translation, DirectHandler):
                 self._pipeline.authorize_request(call, translation.native)
                 translation.groups, translation.pipeline = self._groups, self._pipeline
+                translation.propose = self._propose
                 found = translation.serve(call)
                 self._pipeline.charge_time(self, began_s)
                 if type(found) is CoroutineType:

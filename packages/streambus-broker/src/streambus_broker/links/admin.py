@@ -41,6 +41,7 @@ if TYPE_CHECKING:
     from streambus_broker.controller.records import TopicRecord
     from streambus_broker.controller.state import ClusterState
     from streambus_broker.links.local import LinkProgressReport
+    from streambus_broker.partitions.interfaces import Propose
     from streambus_broker.partitions.node import Node
     from streambus_protocol import AlterLinkRequest
 
@@ -59,11 +60,14 @@ _SCHEMAS = "(schemas)"
 _FORCE_HINT = "`--now` promotes the copies without the missing data"
 
 
-async def alter_link(node: Node, request: AlterLinkRequest, schema_problem: str | None) -> None:
+async def alter_link(
+    node: Node, propose: Propose, request: AlterLinkRequest, schema_problem: str | None
+) -> None:
     """Handle ALTER_LINK: apply an operator's change to a cluster link.
 
     Args:
         node: This broker.
+        propose: Submits a command to the metadata quorum.
         request: The request.
         schema_problem: Why the link cannot copy a schema, as last seen; None if it can.
 
@@ -107,13 +111,11 @@ async def alter_link(node: Node, request: AlterLinkRequest, schema_problem: str 
         record = await _verify_link(node, name, _apply_settings(existing, request))
     atomic = await _atomic_change(node, request, existing, record)
     if record != existing or atomic is not None:
-        await node.propose(
-            SetLink(name, 0 if existing is None else existing.revision, record, atomic)
-        )
+        await propose(SetLink(name, 0 if existing is None else existing.revision, record, atomic))
         node.cluster_logger.info("link", "link changed", link=name, action=action)
     if action in ("create", "reverse", "alter"):
         with contextlib.suppress(RefusedError, UncertainError):  # the next round retries
-            await _create_mirrors(node, name)
+            await _create_mirrors(node, propose, name)
 
 
 async def _atomic_change(
@@ -142,13 +144,13 @@ async def _atomic_change(
     return True
 
 
-async def _create_mirrors(node: Node, name: str) -> None:
+async def _create_mirrors(node: Node, propose: Propose, name: str) -> None:
     """Create the link's local topic copies before reporting success to the operator."""
     if (record := node.state.links.get(name)) is not None and record.is_mirroring:
         listing = SourceMetadata(
             await _list_source_topics(node, record, LinkTopicsRequest(record.topics))
         )
-        await await_all(map(node.propose, plan_for(node, Link(name, record), listing).commands))
+        await await_all(map(propose, plan_for(node, Link(name, record), listing).commands))
 
 
 def _check(request: AlterLinkRequest) -> None:

@@ -33,6 +33,7 @@ if TYPE_CHECKING:
     from streambus_broker.links.local import LinkProgressReport
     from streambus_broker.links.planner import Link
     from streambus_broker.links.source import SourceMetadata
+    from streambus_broker.partitions.interfaces import Propose
     from streambus_broker.partitions.node import Node
     from streambus_client import AsyncLinkClient
     from streambus_protocol import CheckpointPartition, LinkProgress
@@ -70,8 +71,9 @@ class Checkpointer:
         link: The link.
     """
 
-    def __init__(self, node: Node, link: Link) -> None:
+    def __init__(self, node: Node, propose: Propose, link: Link) -> None:
         self._node = node
+        self._propose = propose
         self._link = link
         self._pending: _Pending | None = None
         self._interval_s = _INTERVAL_S_MIN
@@ -180,4 +182,4 @@ class Checkpointer:
         command = SetCheckpoint(self._link.name, self._link.record.revision, *checkpoint)
         wanted_s = len(encode_command(command)) / _METADATA_BYTES_PER_S
         self._interval_s = max(_INTERVAL_S_MIN, min(wanted_s, _INTERVAL_S_MAX))
-        await self._node.propose(command)
+        await self._propose(command)

@@ -37,6 +37,7 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from streambus_broker.links.planner import Link
+    from streambus_broker.partitions.interfaces import Propose
     from streambus_broker.partitions.node import Node
     from streambus_broker.partitions.replica import Replica
     from streambus_client import AsyncLinkClient
@@ -175,9 +176,15 @@ class LinkFetcher:
     """
 
     def __init__(
-        self, node: Node, link: Link, address: str, mirrors: Sequence[MirrorPartition]
+        self,
+        node: Node,
+        propose: Propose,
+        link: Link,
+        address: str,
+        mirrors: Sequence[MirrorPartition],
     ) -> None:
         self._node = node
+        self._propose = propose
         self._link = link
         self._address = address
         self._mirrors = mirrors
@@ -239,13 +246,13 @@ class LinkFetcher:
             raise RefusedError(ErrorCode.TOPIC_NOT_IMPORTING, "the copy has stopped")
         cleaned_to = topic.copy.cleaned.get(number)
         if why := find_discontinuity(offset, cleaned_to, data):
-            await node.propose(link.stop(topic, f"partition {number}: {why}"))
+            await self._propose(link.stop(topic, f"partition {number}: {why}"))
             return False
         if data.error:
             raise RefusedError(ErrorCode.NOT_LEADER, f"the source reports: {data.detail}")
         begins_at_0 = not (data.high_watermark or data.closed)  # an import may begin anywhere
         if not offset and cleaned_to is None and (data.cleaned_to or begins_at_0):
-            await node.propose(
+            await self._propose(
                 link.change_command(topic, FOLLOWING, cleaned=((number, data.cleaned_to),))
             )
             return False

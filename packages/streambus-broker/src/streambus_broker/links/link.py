@@ -70,9 +70,10 @@ class RunningLink:
         self.problem: str | None = None
         self.group_count = -1
         self._local = local
+        self._propose = local.quorum.propose
         self._node = local.node
         self._name = name
-        self._schemas = SchemaCopier(local.registry)
+        self._schemas = SchemaCopier(local.registry, local.quorum.propose)
         self._barriers = OffsetBarrier(), OffsetBarrier()
         self._spawn = begin
         self._link: Link | None = None
@@ -113,7 +114,9 @@ class RunningLink:
                 elif copy.state == FOLLOWING and (address := self._leader_of(mirror, copy)):
                     by_leader.setdefault(address, []).append(mirror)
         for address, copies in by_leader.items():
-            wanted[link, address, *copies] = LinkFetcher(node, link, address, copies).run
+            wanted[link, address, *copies] = LinkFetcher(
+                node, self._propose, link, address, copies
+            ).run
         if link.record.is_mirroring:
             wanted[link] = partial(self._poll_source, link)
             wanted[link, SchemaCopier] = partial(self._copy_schemas, link)
@@ -182,7 +185,7 @@ class RunningLink:
         """
         request = LinkTopicsRequest(link.record.topics)
         is_atomic = link.name in self._node.state.checkpoints
-        checkpointer = Checkpointer(self._node, link) if is_atomic else None
+        checkpointer = Checkpointer(self._node, self._propose, link) if is_atomic else None
         file_times = profile_file_times(self._node, link.record)
         async with open_source(self._node, link.record) as client:
             while file_times == profile_file_times(self._node, link.record):
@@ -246,7 +249,7 @@ class RunningLink:
                 node.state, node.state.topics[mirror.replica.topic]
             ):
                 try:
-                    await roll_back(node, link, mirror, checkpoint)
+                    await roll_back(node, self._propose, link, mirror, checkpoint)
                     mirror.problem = None
                 except (*RETRIABLE_ERRORS, StorageError, ProtocolError, OSError) as error:
                     mirror.problem = str(error)
@@ -269,6 +272,8 @@ class RunningLink:
                 try:
                     ends = await listing.fetch_end_offsets(client, [(listing.topics[name], number)])
                     dropped = {each.partition: each for each in listing.topics[name].dropped}
-                    await Truncator(node, mirror).run(link, ends[name, number], dropped.get(number))
+                    await Truncator(node, self._propose, mirror).run(
+                        link, ends[name, number], dropped.get(number)
+                    )
                 except (*RETRIABLE_ERRORS, StorageError, ProtocolError, OSError) as error:
                     mirror.problem = str(error)

@@ -135,6 +135,7 @@ class Reconciliation:
         self._schemas = schemas
         self._local = local
         self._node = local.node
+        self._propose = local.quorum.propose
         self._link = link
         self._groups: set[str] = set()
         self._unstable = False
@@ -153,7 +154,7 @@ class Reconciliation:
         commands = plan_for(node, link, listing).commands
         await await_all(
             (
-                *map(node.propose, commands),
+                *map(self._propose, commands),
                 self._end_rewinding(),
                 self._sync_groups(client, listing, settled=not commands),
             )
@@ -193,10 +194,10 @@ class Reconciliation:
             if each.topic == topic.name and each.partition < len(ends)
         ]
         await self._notify_coordinators(offsets, ())
-        await self._node.propose(self._link.change_command(topic, PROMOTED, forks=ends))
+        await self._propose(self._link.change_command(topic, PROMOTED, forks=ends))
 
     async def _update_link(self, record: LinkRecord) -> None:
-        await self._node.propose(SetLink(self._link.name, record.revision, record))
+        await self._propose(SetLink(self._link.name, record.revision, record))
 
     async def _end_rewinding(self) -> None:
         """Rewind group offsets for topics that a reversal has truncated, then resume copying."""
@@ -208,7 +209,7 @@ class Reconciliation:
         if done:
             await self._notify_coordinators((), tuple(each.name for each in done))
             await await_all(
-                self._node.propose(self._link.change_command(each, FOLLOWING)) for each in done
+                self._propose(self._link.change_command(each, FOLLOWING)) for each in done
             )
 
     # --- a promotion without loss --------------------------------------------------------------
@@ -403,7 +404,7 @@ class Reconciliation:
         node, state = self._node, self._node.state
         check_level(state.cluster.level)
         if COORDINATION_TOPIC not in state.topics:
-            await node.propose(create_topic_command(node))
+            await self._propose(create_topic_command(node))
         request = LinkOffsetsRequest(node.config.node_id, state.index, (), (), ())
         leaders = [each.leader for each in state.topics[COORDINATION_TOPIC].partitions]
         await await_all(
@@ -434,7 +435,7 @@ class Reconciliation:
         if COORDINATION_TOPIC not in state.topics:
             if not offsets:
                 return
-            await node.propose(create_topic_command(node))
+            await self._propose(create_topic_command(node))
         leaders = [each.leader for each in state.topics[COORDINATION_TOPIC].partitions]
 
         async def report(leader: int, numbers: tuple[int, ...]) -> None:

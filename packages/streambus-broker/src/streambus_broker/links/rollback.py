@@ -28,13 +28,14 @@ if TYPE_CHECKING:
     from streambus_broker.controller.link_records import TopicCheckpoint
     from streambus_broker.links.fetcher import MirrorPartition
     from streambus_broker.links.planner import Link
+    from streambus_broker.partitions.interfaces import Propose
     from streambus_broker.partitions.node import Node
     from streambus_broker.partitions.replica_log import ReplicaLog
     from streambus_protocol import OffsetRange
 
 
 async def roll_back(
-    node: Node, link: Link, copy: MirrorPartition, checkpoint: TopicCheckpoint
+    node: Node, propose: Propose, link: Link, copy: MirrorPartition, checkpoint: TopicCheckpoint
 ) -> None:
     """Drop a copied partition's records that the link's checkpoint does not cover, if any.
 
@@ -63,7 +64,7 @@ async def roll_back(
     records = TruncatedRecords(node, log, copy.check_leader)
     count, file = await records.save(start, stop, "dropped", partial(in_ranges, ranges))
     fork, kept_end = copy.end_before(start), copy.end_before(max(start, kept_to))
-    await node.propose(
+    await propose(
         DropRecords(
             link.name, link.record.revision, log.topic, topic_id,
             (log.partition, first_epoch, ranges, fork, kept_end, count, file),

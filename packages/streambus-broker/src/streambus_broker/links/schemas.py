@@ -31,6 +31,7 @@ if TYPE_CHECKING:
 
     from streambus_broker.controller.link_records import LinkRecord
     from streambus_broker.links.schema_plan import Versions
+    from streambus_broker.partitions.interfaces import Propose
     from streambus_broker.schemas.contents import SubmittedSchema
     from streambus_broker.schemas.registry import Registry
     from streambus_client import AsyncLinkClient
@@ -56,10 +57,11 @@ class SchemaCopier:
         problem: Why records of the source cannot be decoded here; None if all schemas are copied.
     """
 
-    def __init__(self, registry: Registry) -> None:
+    def __init__(self, registry: Registry, propose: Propose) -> None:
         self.problem: str | None = None
         self._registry = registry
         self._node = registry.node
+        self._propose = propose
         self._lock = asyncio.Lock()
         self._read_bytes = 0
 
@@ -76,7 +78,7 @@ class SchemaCopier:
             next_id = next_local_id(schemas, source_ids, is_greater=is_greater)
             if next_id == schemas.next_id:
                 return
-            await self._node.propose(ChangeSchemas(schemas.revision, next_id=next_id))
+            await self._propose(ChangeSchemas(schemas.revision, next_id=next_id))
 
     async def copy(self, client: AsyncLinkClient, link: LinkRecord) -> None:
         """Copy the source's current schemas, and set `problem`."""
@@ -140,7 +142,7 @@ class SchemaCopier:
             ):
                 fields = config.parse_update({key: rules.get(key) for key in config.FIELDS})
                 change = changes.update_config(schemas, change, subject, fields)
-            if await self._node.propose(change):
+            if await self._propose(change):
                 return
 
     async def _soft_delete(
@@ -160,7 +162,7 @@ class SchemaCopier:
                 hidden = local._replace(deleted=True)
                 versions = tuple(hidden if each == local else each for each in known.versions)
                 after = known._replace(versions=versions)
-                await self._node.propose(ChangeSchemas(schemas.revision, (), {subject: after}))
+                await self._propose(ChangeSchemas(schemas.revision, (), {subject: after}))
 
     async def _list(self, client: AsyncLinkClient, *, deleted: bool) -> Versions:
         found: dict[tuple[str, int], SubmittedSchema] = {}

@@ -110,7 +110,8 @@ class LinkService:
         try:
             await self._local.catch_up()
             running = self.running.get(request.name)
-            await alter_link(self._node, request, running.schema_problem if running else None)
+            problem = running.schema_problem if running else None
+            await alter_link(self._node, self._local.quorum.propose, request, problem)
         except RefusedError as error:
             return LinkResponse(error.code, error.detail)
         return LinkResponse(0, None)
@@ -189,7 +190,7 @@ class LinkService:
                 coordinator.sessions(name)  # so that it follows added and deleted partitions
                 await coordinator.committed()
             elif changes := setting_changes(node.state, group, queue):
-                await node.propose(AlterSettings(GROUP, name, changes))
+                await self._local.quorum.propose(AlterSettings(GROUP, name, changes))
 
     def _sync_offsets(self, coordinator: Coordinator, offsets: Sequence[LinkOffset]) -> None:
         for name, own in self._by_group(offsets).items():

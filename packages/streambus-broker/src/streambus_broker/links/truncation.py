@@ -30,6 +30,7 @@ from streambus_protocol import ErrorCode, iterate_batches
 if TYPE_CHECKING:
     from streambus_broker.links.fetcher import MirrorPartition
     from streambus_broker.links.planner import Link
+    from streambus_broker.partitions.interfaces import Propose
     from streambus_broker.partitions.node import Node
     from streambus_protocol import DroppedRanges, LinkData
 
@@ -42,8 +43,9 @@ class Truncator:
         copy: The partition.
     """
 
-    def __init__(self, node: Node, copy: MirrorPartition) -> None:
+    def __init__(self, node: Node, propose: Propose, copy: MirrorPartition) -> None:
         self._node = node
+        self._propose = propose
         self._mirror = copy
         self._log = copy.replica.stored.log
         self._records = TruncatedRecords(node, self._log, copy.check_leader)
@@ -86,7 +88,7 @@ class Truncator:
         cut = LinkTruncation(
             offset, epoch + 1, common, offset < log.next_offset, count, file, common_file
         )
-        await node.propose(
+        await self._propose(
             CutCopy(link.name, link.record.revision, log.topic, topic.topic_id, log.partition, cut)
         )
 

@@ -71,7 +71,7 @@ class ControllerService:
         self.elections = 0
         self.failure_detector = FailureDetector(timeout_s, min(_SUSPECT_S, timeout_s / 4))
         self.leadership = ControllerLease(timeout_s)
-        self._upgrade_finalizer = UpgradeFinalizer(node)
+        self._upgrade_finalizer = UpgradeFinalizer(node, quorum.propose)
         self.keepalive_s = min(KEEPALIVE_S, timeout_s / 10)
         self._node = node
         self._quorum = quorum

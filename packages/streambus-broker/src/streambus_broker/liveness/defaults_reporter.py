@@ -43,7 +43,7 @@ class DefaultsReporter:
             return _IDLE_INTERVAL_S
         voters = tuple(self._quorum.membership.voters)
         with suppress(RefusedError, UncertainError):  # the next check retries
-            await node.propose(
+            await self._quorum.propose(
                 ReportTopicDefaults(me.broker_id, me.epoch, flags, voters, timeout_ms)
             )
         return None

@@ -10,6 +10,7 @@ from streambus_broker.controller.settings import effective_value
 from streambus_broker.errors import RefusedError, UncertainError
 
 if TYPE_CHECKING:
+    from streambus_broker.partitions.interfaces import Propose
     from streambus_broker.partitions.node import Node
 
 _KEY = "finalize_upgrade_after_ms"
@@ -24,10 +25,12 @@ class UpgradeFinalizer:
 
     Args:
         node: This broker.
+        propose: Submits a command to the metadata quorum.
     """
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: Node, propose: Propose) -> None:
         self._node = node
+        self._propose = propose
         self._since_s: float | None = None
 
     def reset(self) -> None:
@@ -47,7 +50,7 @@ class UpgradeFinalizer:
         if after_ms == NEVER or now_s - self._since_s < after_ms / 1000:
             return
         try:
-            await node.propose(SetLevel(level))
+            await self._propose(SetLevel(level))
         except (RefusedError, UncertainError) as error:
             node.cluster_logger.warning("upgrade", str(error), category="cluster", sparse=True)
             return

@@ -5,10 +5,11 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Protocol, TypeAlias
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Iterable
+    from collections.abc import Awaitable, Callable, Iterable, Sequence
 
     from streambus_broker.config.broker import BrokerConfig
     from streambus_broker.controller.brokers import BrokerRecord
+    from streambus_broker.controller.commands import Command
     from streambus_broker.controller.state import ClusterState, MetadataDelta
     from streambus_broker.log.durability import DurabilityQueue
     from streambus_broker.log.store import LogStore
@@ -17,8 +18,21 @@ if TYPE_CHECKING:
     from streambus_broker.partitions.rate import Rate
     from streambus_broker.partitions.replica import Replica
     from streambus_broker.partitions.throttle import Throttle
-    from streambus_protocol import ReplicaFetchRequest, ReplicaFetchResponse, ReplicaProgressRequest
+    from streambus_protocol import (
+        Enlistment,
+        PartitionAnswer,
+        ReplicaFetchRequest,
+        ReplicaFetchResponse,
+        ReplicaProgressRequest,
+        TransactionMarker,
+    )
 
+Propose: TypeAlias = "Callable[[Command], Awaitable[Any]]"
+"""Submits a command to the metadata quorum: `MetadataQuorum.propose`."""
+AddToTransaction: TypeAlias = "Callable[[Sequence[Enlistment]], Awaitable[list[PartitionAnswer]]]"
+"""Asks the coordinators of transactions to add partitions to them."""
+ReleaseOffsets: TypeAlias = "Callable[[int, TransactionMarker], None]"
+"""Has a coordinator commit or discard the offsets that it holds for a transaction."""
 MetadataSubscriber: TypeAlias = "Callable[[MetadataDelta | None], None]"
 """Called with a change of the metadata, or with None if anything may have changed."""
 
@@ -115,7 +129,6 @@ class StampHost(Protocol):
     replicas: dict[int, Replica]
     fetchers: FollowerSide
     clock_ms: Callable[[], int]
-    propose: Callable[[Any], Awaitable[Any]]
     wake_jobs: Callable[[], None]
 
     @property

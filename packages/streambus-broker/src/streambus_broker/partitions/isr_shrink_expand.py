@@ -16,6 +16,7 @@ from streambus_broker.partitions.node import publish_high_watermark
 from streambus_protocol import ErrorCode, NamedTuple
 
 if TYPE_CHECKING:
+    from streambus_broker.partitions.interfaces import Propose
     from streambus_broker.partitions.leader import LeaderReplication
     from streambus_broker.partitions.node import Node
     from streambus_broker.partitions.replica import Replica
@@ -44,10 +45,12 @@ class IsrUpdater:
 
     Args:
         node: This broker.
+        propose: Submits a command to the metadata quorum.
     """
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: Node, propose: Propose) -> None:
         self._node = node
+        self._propose = propose
         self._in_flight: set[int] = set()
         self._cursor = 0
         self._has_out_of_sync = False  # whether this round has found a replica out of sync
@@ -129,7 +132,7 @@ class IsrUpdater:
         rows = tuple(each.row for each in requested)
         command = c.AlterInSyncs(self._node.config.node_id, rows)
         try:
-            self._handle_results(requested, await self._node.propose(command))
+            self._handle_results(requested, await self._propose(command))
         except RefusedError:
             self._handle_results(requested, None)
         except UncertainError:
@@ -144,7 +147,7 @@ class IsrUpdater:
         while any(each.replica.leading is each.leading for each in requested):
             await asyncio.sleep(CHECK_S)
             try:
-                self._handle_results(requested, await self._node.propose(command))
+                self._handle_results(requested, await self._propose(command))
             except UncertainError:
                 continue
             except RefusedError as error:

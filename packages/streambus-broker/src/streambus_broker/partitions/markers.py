@@ -17,13 +17,14 @@ if TYPE_CHECKING:
     import asyncio
     from collections.abc import Sequence
 
+    from streambus_broker.partitions.interfaces import ReleaseOffsets
     from streambus_broker.partitions.node import Node
     from streambus_broker.partitions.replica import Replica
     from streambus_protocol import TransactionMarker
 
 
 async def write_markers(
-    node: Node, markers: Sequence[TransactionMarker]
+    node: Node, release: ReleaseOffsets, markers: Sequence[TransactionMarker]
 ) -> tuple[PartitionAnswer, ...]:
     """Append markers to partitions that this broker leads; report which are committed.
 
@@ -37,20 +38,21 @@ async def write_markers(
     for marker in markers:
         by_partition.setdefault(marker.partition_id, []).append(marker)
     futures = {
-        key: _write_soon(node, partition_markers) for key, partition_markers in by_partition.items()
+        key: _write_soon(node, release, partition_markers)
+        for key, partition_markers in by_partition.items()
     }
     responses = {key: await response for key, response in futures.items()}
     return tuple(responses[marker.partition_id] for marker in markers)
 
 
 def _write_soon(
-    node: Node, markers: Sequence[TransactionMarker]
+    node: Node, release: ReleaseOffsets, markers: Sequence[TransactionMarker]
 ) -> asyncio.Future[PartitionAnswer]:
     """Write one partition's markers, now or after a moment (`marker_linger`)."""
     response: asyncio.Future[PartitionAnswer] = node.loop.create_future()
     replica = node.replicas.get(markers[0].partition_id)
     leader_state = None if replica is None else replica.leading
-    write = partial(_write, node, markers, response)
+    write = partial(_write, node, release, markers, response)
     # A producer that reuses its id waits for the marker before it sends again.
     if not (replica and leader_state and leader_state.followers) or any(
         each.reused for each in markers
@@ -65,7 +67,10 @@ def _write_soon(
 
 
 def _write(
-    node: Node, markers: Sequence[TransactionMarker], response: asyncio.Future[PartitionAnswer]
+    node: Node,
+    release: ReleaseOffsets,
+    markers: Sequence[TransactionMarker],
+    response: asyncio.Future[PartitionAnswer],
 ) -> None:
     """Append one partition's markers, and respond once its log is committed."""
 
@@ -80,7 +85,7 @@ def _write(
 
     try:
         for marker in markers:
-            replica = _append(node, marker)
+            replica = _append(node, release, marker)
     except RefusedError as error:
         give(error.code, error.detail)
     except StorageError as error:
@@ -89,7 +94,7 @@ def _write(
         when_committed(node, replica, replica.stored.log.next_offset, on_done)
 
 
-def _append(node: Node, marker: TransactionMarker) -> Replica:
+def _append(node: Node, release: ReleaseOffsets, marker: TransactionMarker) -> Replica:
     """Append one marker if its transaction is open.
 
     Raises:
@@ -105,7 +110,7 @@ def _append(node: Node, marker: TransactionMarker) -> Replica:
         return replica  # a late duplicate marker: the producer has begun its next transaction
     replica.leading.added_transactions.record_marker(transaction_id)
     if replica.topic == COORDINATION_TOPIC:  # the partition holds the transaction's offsets
-        node.release_offsets(replica.partition, marker)
+        release(replica.partition, marker)
         return replica
     if is_open:
         timestamp_ms = max(0, log.max_timestamp_ms)

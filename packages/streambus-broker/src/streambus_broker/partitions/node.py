@@ -23,14 +23,13 @@ import asyncio
 import math
 from functools import partial
 from itertools import groupby
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from streambus_broker.config.features import Feature
 from streambus_broker.controller.common_time import ClusterClock
 from streambus_broker.controller.election import min_in_sync_of
 from streambus_broker.controller.lease import NEVER_S
 from streambus_broker.controller.settings import effective_value
-from streambus_broker.errors import RefusedError
 from streambus_broker.log.delayed_fetch import FetchPurgatory
 from streambus_broker.log.durability import DurabilityQueue
 from streambus_broker.log.keys import (
@@ -58,7 +57,7 @@ from streambus_protocol import COORDINATION_TOPIC, ErrorCode
 from streambus_storage import RealFileSystem, StorageError, WriteBatch
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Iterable, Sequence
+    from collections.abc import Callable, Iterable, Sequence
 
     from streambus_broker.config.broker import BrokerConfig
     from streambus_broker.config.topics import TopicSettings
@@ -72,7 +71,6 @@ if TYPE_CHECKING:
     from streambus_broker.partitions.interfaces import FollowerSide, LeaderSide, MetadataSubscriber
     from streambus_broker.partitions.replica import CommitWaiter
     from streambus_broker.telemetry.logs import Logger
-    from streambus_protocol import Enlistment, PartitionAnswer, TransactionMarker
 
 COMMIT_S = 10.0
 """How long a response waits for its records to be committed. After that, the client retries."""
@@ -80,14 +78,6 @@ _STATE_KEYS = (log_start_key, epochs_key, deleted_key, state_key, compaction_key
 """The keys that are stored beside a partition's log."""
 _WAKE_ALL_BYTES = 1 << 40
 """The byte count to report when the real one is unknown: large enough to wake any fetch."""
-
-
-def _cannot_restart() -> None:
-    """Refuse a restart: the broker is embedded in another program's process."""
-    raise RefusedError(
-        ErrorCode.INVALID_REQUEST,
-        "this broker is embedded in another program; only that program can restart it",
-    )
 
 
 def _has_same_roles(before: TopicRecord, topic: TopicRecord) -> bool:
@@ -136,11 +126,6 @@ class Node:
         common_time: The wall-clock time that a majority of brokers agrees on.
         fetch_sessions: The fetch sessions of this broker's followers.
         fetchers: The tasks that replicate from other leaders.
-        propose: Submits a command to the metadata quorum; set when the quorum starts.
-        add_to_transaction: Asks a transaction's coordinator to add a partition to the transaction;
-            set when coordinators start.
-        restart: Shuts this process down cleanly and starts it again.
-        release_offsets: Has a coordinator release the offsets that it holds for a transaction.
         replica_throttles: The throttles for the replicas that topics list.
         changed_count: How many partition changes this process has applied from the metadata log.
         backlog: Deferred work that opens or frees the replicas of a large topic. The work is
@@ -155,10 +140,6 @@ class Node:
         retention_deleted_bytes: Bytes that retention has deleted since the start.
         compaction_removed_bytes: Bytes that compaction has removed from logs since the start.
     """
-
-    propose: Callable[[Any], Awaitable[Any]]
-    add_to_transaction: Callable[[Sequence[Enlistment]], Awaitable[Sequence[PartitionAnswer]]]
-    release_offsets: Callable[[int, TransactionMarker], None]
 
     def __init__(
         self,
@@ -185,6 +166,7 @@ class Node:
         self.clock_ms = environment.clock_ms
         self.unmocked_ms = environment.unmocked_ms
         self.steady_s = environment.steady_s or self.loop.time
+        self.restart = environment.restart
         self.random = environment.random
         self.topics_logger = logger("topics")
         self.cluster_logger = logger("cluster")
@@ -217,7 +199,6 @@ class Node:
         self.leads_until_s = NEVER_S
         self.common_time = ClusterClock()
         self.changed_count = 0
-        self.restart: Callable[[], None] = _cannot_restart
         self.replica_throttles = ReplicaThrottles(state, config.node_id)
         self.retention_deleted_bytes = self.compaction_removed_bytes = 0
         self._retention_clock = RetentionClock(self._real_ms(), int(self.steady_s() * 1000))

@@ -22,7 +22,7 @@ from streambus_broker.log.keys import DIRECTORY_GENERATION_KEY
 from streambus_storage import StorageError
 
 if TYPE_CHECKING:
-    from streambus_broker.partitions.interfaces import StampHost
+    from streambus_broker.partitions.interfaces import Propose, StampHost
 
 CHECK_INTERVAL_S = 0.1
 _IDLE_INTERVAL_S = 10.0
@@ -78,12 +78,12 @@ class DirectoryStamps:
         await node.durability.wait_durable(sequence)
         return stamp
 
-    async def publish(self) -> bool:
+    async def publish(self, propose: Propose) -> bool:
         """Write a new version stamp to the directory and the metadata; return True on success."""
         registration = self._node.registration
         if registration is not None:
             with contextlib.suppress(StorageError, RefusedError, UncertainError):
-                await self._node.propose(
+                await propose(
                     NoteStamp(registration.broker_id, registration.epoch, await self.write())
                 )
                 return True
@@ -95,13 +95,13 @@ class DirectoryStamps:
         self._truncations += 1
         self._node.wake_jobs()
 
-    async def check(self) -> float | None:
+    async def check(self, propose: Propose) -> float | None:
         """Record a new directory version stamp if any partition is paused waiting for it.
 
         Returns the seconds to wait before the next check, if any.
         """
         node, truncations = self._node, self._truncations
-        if self.held and await self.publish() and truncations == self._truncations:
+        if self.held and await self.publish(propose) and truncations == self._truncations:
             released, self.held = self.held, set()
             for partition_id in sorted(released & node.replicas.keys()):
                 node.fetchers.follow(node.replicas[partition_id])

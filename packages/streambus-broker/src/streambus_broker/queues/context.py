@@ -9,6 +9,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
     from streambus_broker.jobs import Jobs
+    from streambus_broker.partitions.interfaces import AddToTransaction
     from streambus_broker.partitions.node import Node
     from streambus_broker.queues.batches import BatchCache
     from streambus_broker.queues.state_store import StateStore
@@ -27,6 +28,7 @@ class QueueContext:
         cache: Recently read batches.
         take_producer_id: Allocates a producer id and epoch.
         count_waiting: Returns the number of waiting records of all queues on this broker.
+        add_to_transaction: Adds a dead-letter partition to a transaction.
     """
 
     node: Node
@@ -35,6 +37,7 @@ class QueueContext:
     cache: BatchCache
     take_producer_id: Callable[[], Awaitable[tuple[int, int]]]
     count_waiting: Callable[[], int]
+    add_to_transaction: AddToTransaction
 
     def now_ms(self) -> int:
         """The time that most brokers agree on, so that one wrong clock delivers nothing early.

@@ -34,6 +34,7 @@ from streambus_storage import StorageError
 
 if TYPE_CHECKING:
     from streambus_broker.config.scoped import GroupSettings
+    from streambus_broker.partitions.interfaces import AddToTransaction
     from streambus_broker.partitions.node import Node
     from streambus_broker.queues.batches import BatchReader
     from streambus_broker.queues.context import QueueContext
@@ -105,7 +106,7 @@ class DeadLetterWriter:
         writer.transaction_id = transaction if offsets else -1
         await asyncio.shield(writer.flush())
         if offsets:
-            serve = partial(append_letters, self._context.node)
+            serve = partial(append_letters, self._context.node, self._context.add_to_transaction)
             await self._context.store.ask_leader(topic, request.partition, request, serve)
             await asyncio.shield(writer.commit_letters(offsets))
 
@@ -157,7 +158,9 @@ class DeadLetterWriter:
         return [*letters], WriteDeadLettersRequest(node.config.node_id, name, partition, batches)
 
 
-async def append_letters(node: Node, request: WriteDeadLettersRequest) -> QueueResult:
+async def append_letters(
+    node: Node, add_to_transaction: AddToTransaction, request: WriteDeadLettersRequest
+) -> QueueResult:
     """Handle WRITE_DEAD_LETTERS.
 
     PRODUCE would suspend the connection between the brokers while it joins the transaction.
@@ -171,7 +174,7 @@ async def append_letters(node: Node, request: WriteDeadLettersRequest) -> QueueR
     added = require_leader(node, replica)[0].added_transactions
     number = added.begin_request(transaction)
     where, client = (log.partition_id, log.topic, log.partition), f"broker {request.broker_id}"
-    [response] = await node.add_to_transaction(
+    [response] = await add_to_transaction(
         [Enlistment(transaction, 0, *where, client, False, "", replica.record.leader_epoch)]
     )
     added.record_response(transaction, number, 0, accepted=not response.error)

@@ -94,8 +94,9 @@ class QueueService:
         self.store = StateStore(node, coordinators, transport, jobs)
         self._node = node
         self._coordinators = coordinators
+        add = coordinators.add_partitions.add_to_transaction
         self._context = QueueContext(
-            node, jobs, self.store, BatchCache(), take_producer_id, self._count_waiting
+            node, jobs, self.store, BatchCache(), take_producer_id, self._count_waiting, add
         )
         self._partitions: dict[tuple[str, int], SharePartition] = {}  # by group and partition id
         self._sessions: dict[Connection, dict[tuple[str, str], Session]] = {}

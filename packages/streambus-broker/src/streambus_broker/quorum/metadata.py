@@ -44,14 +44,12 @@ from streambus_storage import StorageError
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-    from random import Random
 
     from streambus_broker.controller.commands import Command
     from streambus_broker.network.calls import Call
     from streambus_broker.network.peers import PeerConnection
     from streambus_broker.partitions.node import Node
     from streambus_broker.quorum.bootstrap import QuorumBootstrap
-    from streambus_broker.security.credentials import Credentials
     from streambus_broker.telemetry.logs import Logger
     from streambus_protocol import RaftMessagesRequest
     from streambus_raft import Membership
@@ -192,37 +190,23 @@ class MetadataQuorum:
     """This broker's member of the metadata Raft group.
 
     Args:
-        node_id: This broker.
+        node: This broker, whose metadata is still empty; it receives every change.
         origin: The quorum's name, initial voters and addresses.
         tree: The ``meta`` tree.
-        state: The replicated state; still empty.
-        random: Randomizes election timeouts.
-        logger: Logs the events that operators must see.
-        steady_s: The clock that leases are measured by.
         gone: Called with a broker whose connection broke and whose host refuses new ones.
     """
 
     def __init__(
-        self,
-        node_id: int,
-        origin: QuorumBootstrap,
-        *,
-        tree: LSMTree,
-        state: ClusterState,
-        random: Random,
-        logger: Logger,
-        steady_s: Callable[[], float],
-        gone: Callable[[int], None],
-        credentials: Credentials | None,
+        self, node: Node, origin: QuorumBootstrap, *, tree: LSMTree, gone: Callable[[int], None]
     ) -> None:
-        self.node_id = node_id
+        logger, random, steady_s = node.cluster_logger, node.random, node.steady_s
+        state, credentials = node.state, node.server.credentials
+        self.node_id = node_id = node.config.node_id
         self.name = origin.group
         self.state = state
         self.machine = MetadataMachine(state, logger)
         self._tree = tree
         self._is_secured = credentials is not None
-        self._clock_ms: Callable[[], int]
-        self.vote_floor: VoteFloor
         self._stored_cluster_id = stored_cluster_id(tree)
         self.transport = RaftTransport(
             node_id,
@@ -269,6 +253,16 @@ class MetadataQuorum:
             clock=steady_s,
             random=random,
         )
+        self.vote_floor = floor = VoteFloor(
+            node.store.tree, self._storage, lambda: set(self.membership.voters) - {self.node_id}
+        )
+        self.machine.before_apply = self.transport.before_acknowledge = floor.record_position
+        self.transport.should_deliver = floor.should_deliver
+        if floor.has_lost_entries:
+            logger.warning("start", _SHORT_LOG, category="cluster")
+        self.machine.on_change = node.adopt
+        self.machine.on_restore = node.apply_all_metadata
+        self._clock_ms = node.clock_ms
 
     @property
     def cluster_id(self) -> str:
@@ -530,20 +524,6 @@ class MetadataQuorum:
         """RAFT_MESSAGES: receive another member's messages; there is no response."""
         del call
         self.transport.deliver(request)
-
-    def attach_node(self, node: Node) -> None:
-        """Connect the node to the quorum, so that it receives changes and can propose commands."""
-        self.vote_floor = floor = VoteFloor(
-            node.store.tree, self._storage, lambda: set(self.membership.voters) - {self.node_id}
-        )
-        self.machine.before_apply = self.transport.before_acknowledge = floor.record_position
-        self.transport.should_deliver = floor.should_deliver
-        if floor.has_lost_entries:
-            node.cluster_logger.warning("start", _SHORT_LOG, category="cluster")
-        self.machine.on_change = node.adopt
-        self.machine.on_restore = node.apply_all_metadata
-        self._clock_ms = node.clock_ms
-        node.propose = self.propose
 
     async def propose(self, command: Command, *, term: int | None = None) -> Any:
         """Propose a command; return its result once this broker has applied it.

@@ -115,6 +115,11 @@ class OperationsApi:
         action, broker_id = request.action, request.broker_id
         quorum = self._quorum
         if action == "restart" and broker_id == self._node.config.node_id:
+            if self._node.restart is None:
+                raise RefusedError(
+                    ErrorCode.INVALID_REQUEST,
+                    "this broker is embedded in another program; only that program can restart it",
+                )
             self._node.restart()
             return
         if action in ("maintenance_on", "maintenance_off"):

@@ -41,6 +41,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
     from streambus_broker.network.connection import Connection
+    from streambus_broker.partitions.interfaces import AddToTransaction
     from streambus_broker.partitions.leader import LeaderReplication
     from streambus_broker.partitions.node import Node
     from streambus_broker.partitions.replica import CommitWaiter, Replica
@@ -168,10 +169,11 @@ class ProduceApi:
         stalled: Requests that had to wait until storage caught up.
     """
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: Node, add_to_transaction: AddToTransaction) -> None:
         self.batches = self.records = self.record_bytes = self.stalled = 0
         self.rejected: dict[int, int] = {}
         self._node = node
+        self._add_to_transaction = add_to_transaction
         self._deadlines = Deadlines(node.loop)
         self._grouped: list[_PendingProduce] = []
         self._group_room_bytes = _GROUP_BYTES_MAX
@@ -293,7 +295,7 @@ class ProduceApi:
                     client, batch[_MAGIC_AT] == KAFKA_MAGIC, user, replica.record.leader_epoch,
                 )
             )  # fmt: skip
-        responses = await self._node.add_to_transaction(requested)
+        responses = await self._add_to_transaction(requested)
         refused: dict[int, PartitionAnswer] = {}
         pending.refused = refused
         for one, number, response in zip(to_add, numbers, responses, strict=True):

@@ -132,4 +132,5 @@ class QueuesApi:
         """Handle WRITE_DEAD_LETTERS."""
         from streambus_broker.queues.dead_letters import append_letters
 
-        return append_letters(self._node, request)
+        add = self._coordinators.add_partitions.add_to_transaction
+        return append_letters(self._node, add, request)

@@ -22,6 +22,7 @@ from streambus_protocol import AlterSettingsResponse, ClusterSetting, ErrorCode
 if TYPE_CHECKING:
     from streambus_broker.controller.commands import ExpectedSettings
     from streambus_broker.network.calls import Call
+    from streambus_broker.partitions.interfaces import Propose
     from streambus_broker.partitions.node import Node
     from streambus_broker.requests.dead_letter_access import DeadLetterAccess
     from streambus_protocol import AlterSettingsRequest
@@ -32,6 +33,7 @@ _KEY_CHARACTERS_MAX = 100
 
 async def alter_settings(
     node: Node,
+    propose: Propose,
     access: DeadLetterAccess,
     call: Call,
     request: AlterSettingsRequest,
@@ -41,7 +43,7 @@ async def alter_settings(
     scope, name = request.scope, request.name
     try:
         check_name(node.state, scope, name)
-        await _change(node, access, call, request, expected)
+        await _change(node, propose, access, call, request, expected)
     except SettingError as error:
         return AlterSettingsResponse(ErrorCode.INVALID_CONFIG, f"{error!s:.1000}", ())
     except RefusedError as error:
@@ -64,6 +66,7 @@ async def alter_settings(
 
 async def _change(
     node: Node,
+    propose: Propose,
     access: DeadLetterAccess,
     call: Call,
     request: AlterSettingsRequest,
@@ -90,4 +93,4 @@ async def _change(
         await access.check(call, request.name, changes)
         state_machine.plan(state, command)
         if not request.validate_only:
-            await node.propose(command)
+            await propose(command)

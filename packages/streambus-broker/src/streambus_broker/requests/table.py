@@ -48,7 +48,6 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
     from streambus_broker.backup.coordinator import BackupCoordinator
-    from streambus_broker.coordinators.add_partitions import AddPartitionsManager
     from streambus_broker.coordinators.service import CoordinatorService
     from streambus_broker.liveness.control import ControllerService
     from streambus_broker.partitions.node import Node
@@ -84,9 +83,11 @@ class Handlers(NamedTuple):
     fetch: FetchApi
 
 
-def make_handlers(node: Node) -> Handlers:
+def make_handlers(node: Node, coordinators: CoordinatorService) -> Handlers:
     """Create the produce and fetch handlers."""
-    return Handlers(ProduceApi(node), FetchApi(node))
+    return Handlers(
+        ProduceApi(node, coordinators.add_partitions.add_to_transaction), FetchApi(node)
+    )
 
 
 def record_rows(node: Node, quorum: MetadataQuorum, handlers: Handlers) -> Iterable[ApiHandler]:
@@ -153,7 +154,7 @@ def group_rows(
 ) -> Iterable[ApiHandler]:
     """The APIs of groups, and of the settings of groups and brokers."""
     groups = GroupsApi(node, coordinators)
-    settings = partial(alter_settings, node, DeadLetterAccess(node, quorum, groups))
+    settings = partial(alter_settings, node, quorum.propose, DeadLetterAccess(node, quorum, groups))
     return (
         _client(
             ApiKey.GROUP_HEARTBEAT, groups.heartbeat, _READ, access.subscription, _UNAUDITED,
@@ -178,11 +179,9 @@ def group_rows(
     )  # fmt: skip
 
 
-def transaction_rows(
-    node: Node, coordinators: CoordinatorService, add_partitions: AddPartitionsManager
-) -> Iterable[ApiHandler]:
+def transaction_rows(node: Node, coordinators: CoordinatorService) -> Iterable[ApiHandler]:
     """The APIs of transactions."""
-    api = TransactionsApi(node, coordinators, add_partitions)
+    api = TransactionsApi(node, coordinators)
     return (
         _client(ApiKey.END_TRANSACTION, api.end, _READ, access.read_group, _UNAUDITED),
         _client(

@@ -12,7 +12,6 @@ from streambus_broker.coordinators.roles import check_coordinator
 from streambus_broker.coordinators.txn.hanging import resolve_outcomes
 from streambus_broker.coordinators.txn.limits import owner_of
 from streambus_broker.errors import RefusedError
-from streambus_broker.partitions.markers import write_markers
 from streambus_broker.requests.groups import authorize_commit
 from streambus_broker.security.principal import user_of
 from streambus_protocol import (
@@ -34,7 +33,6 @@ from streambus_protocol import (
 )
 
 if TYPE_CHECKING:
-    from streambus_broker.coordinators.add_partitions import AddPartitionsManager
     from streambus_broker.coordinators.service import CoordinatorService
     from streambus_broker.network.calls import Call
     from streambus_broker.partitions.node import Node
@@ -46,15 +44,11 @@ class TransactionsApi:
     Args:
         node: This broker.
         coordinators: This broker's coordinators.
-        add_partitions: Adds partitions to transactions.
     """
 
-    def __init__(
-        self, node: Node, coordinators: CoordinatorService, add_partitions: AddPartitionsManager
-    ) -> None:
+    def __init__(self, node: Node, coordinators: CoordinatorService) -> None:
         self._node = node
         self._coordinators = coordinators
-        self._add_partitions = add_partitions
 
     async def end(self, call: Call, request: EndTransactionRequest) -> EndTransactionResponse:
         """Handle END_TRANSACTION: commit or abort a producer's transaction."""
@@ -110,7 +104,7 @@ class TransactionsApi:
         if len(numbers) > 1:
             detail = "the transactions have different coordinators"
             raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
-        responses = await self._add_partitions.add_locally(
+        responses = await self._coordinators.add_partitions.add_locally(
             numbers.pop(), request.partitions, request.broker_id
         )
         return EnlistResponse(tuple(responses))
@@ -132,4 +126,4 @@ class TransactionsApi:
         """
         del call
         check_coordinator(self._node.state, request.broker_id, request.markers)
-        return WriteMarkersResponse(await write_markers(self._node, request.markers))
+        return WriteMarkersResponse(await self._coordinators.markers.write_locally(request.markers))

@@ -16,7 +16,6 @@ from streambus_broker.coordinators.entries import State
 from streambus_broker.coordinators.txn.state import HANGING_S
 from streambus_broker.errors import RefusedError
 from streambus_broker.network.peers import PeerError
-from streambus_broker.partitions.markers import write_markers
 from streambus_protocol import (
     COORDINATION_TOPIC,
     CheckTransactionsRequest,
@@ -171,4 +170,4 @@ class HangingTransactions:
         marker = TransactionMarker(
             requested.partition_id, requested.transaction_id, requested.epoch, commit, reused=True
         )
-        await write_markers(node, [marker])
+        await self._coordinators.markers.write_locally([marker])

@@ -7,6 +7,7 @@ right outcome.
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING
 
 from streambus_broker.coordinators.entries import State
@@ -29,6 +30,7 @@ if TYPE_CHECKING:
 
     from streambus_broker.controller.state import ClusterState
     from streambus_broker.coordinators.entries import Participant, TransactionValue
+    from streambus_broker.partitions.interfaces import ReleaseOffsets
     from streambus_broker.partitions.node import Node
     from streambus_broker.quorum.raft_transport import RaftTransport
 
@@ -64,16 +66,19 @@ class MarkerSender:
     Args:
         node: This broker.
         transport: The connections to other brokers.
+        release: Applies a marker to the offsets that a local coordinator holds.
 
     Attributes:
+        write_locally: Writes markers to partitions that this broker leads.
         ended: How many transactions coordinators here have ended, by outcome.
         timed_out: How many transactions were aborted because they were open for too long.
         transport: The connections to other brokers.
     """
 
-    def __init__(self, node: Node, transport: RaftTransport) -> None:
+    def __init__(self, node: Node, transport: RaftTransport, release: ReleaseOffsets) -> None:
         self.ended = dict.fromkeys((State.COMMITTED, State.ABORTED), 0)
         self.timed_out = 0
+        self.write_locally = partial(write_markers, node, release)
         self._node = node
         self.transport = transport
         self._queues: dict[int, list[_PendingMarker]] = {}
@@ -152,7 +157,7 @@ class MarkerSender:
                 check_coordinator(self._node.state, node_id, markers)
             except RefusedError as error:
                 return [PartitionAnswer(error.code, error.detail)] * len(markers)
-            return await write_markers(self._node, markers)
+            return await self.write_locally(markers)
         link = self.transport.link(leader)
         if link is None:
             return [PartitionAnswer(ErrorCode.LEADER_NOT_AVAILABLE, None)] * len(markers)

@@ -142,14 +142,14 @@ class CreateAcls(_AclRequest):
     async def _create(self, acls: list[Acl]) -> Any:
         check_acls(acls, self.node.state.cluster.level)
         if self.stores_acls:
-            await self.node.propose(AlterAcls(tuple(map(tuple, acls))))
+            await self.propose(AlterAcls(tuple(map(tuple, acls))))
             return self.with_error(KafkaErrorCode.NONE, None)
         grants, refused = acls_to_grants(acls)
         for index, problem in refused.items():
             detail = f"no ACL was created, because of `{acls[index]}`: {problem}; {_UPGRADE}"
             raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
         for user, each in grants.items():
-            await self.node.propose(AlterGrants(user, tuple(map(tuple, each)), ()))
+            await self.propose(AlterGrants(user, tuple(map(tuple, each)), ()))
         return self.with_error(KafkaErrorCode.NONE, None)
 
     def with_error(self, code: KafkaErrorCode, detail: str | None) -> Any:
@@ -172,7 +172,7 @@ class DeleteAcls(_AclRequest):
 
     async def _delete(self, filters: list[Filter]) -> Any:
         # An empty change is a read barrier: an ACL just created through another broker must match.
-        await self.node.propose(AlterGrants(ADMIN, (), ()))
+        await self.propose(AlterGrants(ADMIN, (), ()))
         found = plan_deletion(self.node.state, filters)
         if found.grants or any(found.matches):
             await self._apply(found)
@@ -194,7 +194,7 @@ class DeleteAcls(_AclRequest):
             detail = "no ACL was deleted: only an administrator may remove the grant `admin`"
             raise RefusedError(ErrorCode.NOT_ALLOWED, detail)
         if self.stores_acls:
-            await self.node.propose(
+            await self.propose(
                 AlterAcls(
                     tuple(map(tuple, sorted(found.remainder))),
                     tuple(tuple(acl) for matched in found.matches for acl in sorted(matched)),
@@ -209,7 +209,7 @@ class DeleteAcls(_AclRequest):
             )
             raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
         for holder, pairs in groupby(found.grants, key=lambda pair: pair[0]):
-            await self.node.propose(AlterGrants(holder, (), tuple(tuple(g) for _, g in pairs)))
+            await self.propose(AlterGrants(holder, (), tuple(tuple(g) for _, g in pairs)))
 
     def with_error(self, code: KafkaErrorCode, detail: str | None) -> Any:
         """Build a response with the same error code and message for every filter."""

@@ -108,7 +108,7 @@ class AlterQuotas(_QuotaRequest):
             results[key] = result
         if valid and not self.request.validate_only:
             named = tuple(ClientQuota(dict(components), {}) for components, _ in valid)
-            work = partial(self.node.propose, AlterClientQuotas(tuple(valid)))
+            work = partial(self.propose, AlterClientQuotas(tuple(valid)))
             try:
                 await self.pipeline.execute_change(call, AlterClientQuotasRequest(named), work)
             except UncertainError as error:

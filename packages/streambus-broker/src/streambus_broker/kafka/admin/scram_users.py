@@ -173,7 +173,7 @@ class AlterScramUsers(DirectHandler):
         state = self.node.state
         # Only the state machine merges concurrent changes of a user's two mechanisms correctly.
         is_supported = state.cluster.level >= Feature.SCRAM_CREDENTIALS.level
-        await self.node.propose(command if is_supported else as_set_password(state.users, command))
+        await self.propose(command if is_supported else as_set_password(state.users, command))
 
     def error_response(self, code: KafkaErrorCode) -> Any:
         """Give every user the same error."""

@@ -28,6 +28,7 @@ if TYPE_CHECKING:
 
     from streambus_broker.kafka.group.classic import ClassicGroup
     from streambus_broker.kafka.group.service import KafkaGroup, KafkaGroups
+    from streambus_broker.partitions.interfaces import Propose
     from streambus_broker.partitions.node import Node
     from streambus_broker.requests.pipeline import Pipeline
 
@@ -52,6 +53,7 @@ class DirectHandler(Translation):
     Attributes:
         groups: The Kafka groups that this broker coordinates; set before `serve` is called.
         pipeline: Authorises and audits the request's changes; set before `serve` is called.
+        propose: Submits a command to the metadata quorum; set before `serve` is called.
         wrong_kind_code: Kafka's error if the request names a share group.
     """
 
@@ -59,6 +61,7 @@ class DirectHandler(Translation):
     wrong_kind_code = KafkaErrorCode.GROUP_ID_NOT_FOUND
     groups: KafkaGroups
     pipeline: Pipeline
+    propose: Propose
 
     def __init__(self, request: Any, version: int, node: Node) -> None:
         super().__init__(request, version, node)

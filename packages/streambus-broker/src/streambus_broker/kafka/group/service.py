@@ -38,6 +38,7 @@ if TYPE_CHECKING:
     from streambus_broker.coordinators.group.membership import TopicCatalog
     from streambus_broker.coordinators.group.sessions import GroupSessions
     from streambus_broker.coordinators.service import CoordinatorService
+    from streambus_broker.partitions.interfaces import Propose
     from streambus_broker.partitions.node import Node
     from streambus_broker.requests.queues import QueuesApi
 
@@ -138,7 +139,9 @@ class KafkaGroups:
         share_sessions: The sessions of share groups' members.
     """
 
-    def __init__(self, node: Node, coordinators: CoordinatorService, queues: QueuesApi) -> None:
+    def __init__(
+        self, node: Node, coordinators: CoordinatorService, queues: QueuesApi, propose: Propose
+    ) -> None:
         self.queues = queues
         self.share_sessions = ShareSessions()
         node.server.on_closed.append(self.share_sessions.on_connection_closed)
@@ -158,7 +161,7 @@ class KafkaGroups:
         self._patterns: dict[str, tuple[TopicCatalog, list[str]]] = {}
         coordinators.on_loaded = self._load_groups
         self.producer_ids = ProducerIdAllocator(
-            lambda count: node.propose(TakeProducerIds(count)),
+            lambda count: propose(TakeProducerIds(count)),
             lambda: node.state.next_producer_id,
             node.random,
         )

@@ -1,0 +1,26 @@
+"""`Node` receives its collaborators when it is created; other modules only update its state."""
+
+import ast
+import re
+from pathlib import Path
+
+import streambus_broker
+
+STATE = {
+    "advertised", "closing", "compaction_removed_bytes", "kafka_advertised", "leads_until_s",
+    "may_have_strays", "retention_deleted_bytes", "rewind_failed",
+}  # fmt: skip
+
+
+def test_no_module_attaches_a_collaborator_to_the_node():
+    sources = (path.read_bytes() for path in Path(streambus_broker.__file__).parent.rglob("*.py"))
+    assigned = {
+        each.attr
+        for source in sources
+        if b"node." in source
+        for each in ast.walk(ast.parse(source))
+        if isinstance(each, ast.Attribute)
+        and isinstance(each.ctx, ast.Store)
+        and re.search(r"\b_?node$", ast.unparse(each.value))
+    }
+    assert assigned == STATE, "pass a collaborator to Node's constructor, or to its user"
