@@ -36,7 +36,7 @@ async def register(site, name):
     number = node.state.schemas.next_id
     record = SchemaRecord(number, "AVRO", name.encode(), '"int"')
     subjects = {f"{name}-value": SubjectRecord((VersionRecord(1, number),), 2)}
-    assert await site.cluster.machines[node.config.node_id].broker.quorum.propose(
+    assert await site.machines[1].broker.quorum.propose(
         ChangeSchemas(node.state.schemas.revision, (record,), subjects, number + 1)
     )
     return number
