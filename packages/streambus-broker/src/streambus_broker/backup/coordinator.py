@@ -267,8 +267,12 @@ class BackupCoordinator:
         async def ask(broker_id: int) -> bool:
             try:
                 return not (
-                    await self._send_request(
-                        broker_id, request, BackupPauseResponse, _REQUEST_TIMEOUT_S
+                    await self._quorum.transport.request(
+                        broker_id,
+                        request,
+                        BackupPauseResponse,
+                        _REQUEST_TIMEOUT_S,
+                        self.uploader.pause,
                     )
                 ).error
             except (PeerError, TimeoutError):
@@ -290,8 +294,12 @@ class BackupCoordinator:
             self._node.config.node_id, self._tokens.pop(broker_id, _FULL_REPORT_TOKEN)
         )
         try:
-            response: BackupEndsResponse = await self._send_request(
-                broker_id, request, BackupEndsResponse, _REQUEST_TIMEOUT_S
+            response = await self._quorum.transport.request(
+                broker_id,
+                request,
+                BackupEndsResponse,
+                _REQUEST_TIMEOUT_S,
+                self.uploader.report_end_offsets,
             )
         except (PeerError, TimeoutError):
             return False
@@ -309,29 +317,9 @@ class BackupCoordinator:
                 )
         return True
 
-    async def _send_request(
-        self, broker_id: int, request: Any, response: type[Any], timeout_s: float
+    async def _request_transfer(
+        self, broker_id: int, request: Any, response: type[Any], serve: Callable[[Any], Any]
     ) -> Any:
-        """Send a request to a broker, possibly the local one.
-
-        Raises:
-            PeerError: The broker is unreachable.
-            TimeoutError: The request timed out.
-        """
-        if broker_id == self._node.config.node_id:
-            if isinstance(request, BackupEndsRequest):
-                return await self.uploader.report_end_offsets(request)
-            if isinstance(request, BackupPauseRequest):
-                return await self.uploader.pause(request)
-            if isinstance(request, BackupSaveRequest):
-                return await self.uploader.save(request)
-            return await self.uploader.check(request)
-        link = self._quorum.transport.link(broker_id)
-        if link is None:
-            raise PeerError(f"broker {broker_id} cannot be reached")
-        return await link.request(request, response, timeout_s)
-
-    async def _request_transfer(self, broker_id: int, request: Any, response: type[Any]) -> Any:
         """Send a request that uses the store, and wait while the broker answers probes.
 
         The broker itself times out a silent store, and responds with the reason.
@@ -339,10 +327,11 @@ class BackupCoordinator:
         Raises:
             PeerError: The broker is unreachable or silent.
         """
-        is_local = broker_id == self._node.config.node_id
-        link = None if is_local else self._quorum.transport.link(broker_id)
+        link = self._quorum.transport.link(broker_id)  # there is none to this broker
         if link is None:
-            return await self._send_request(broker_id, request, response, _PROBE_S)
+            return await self._quorum.transport.request(
+                broker_id, request, response, _PROBE_S, serve
+            )
         reply = asyncio.create_task(link.request(request, response, _TRANSFER_S_MAX))
         try:
             while not (await asyncio.wait([reply], timeout=_PROBE_S))[0]:
@@ -486,7 +475,7 @@ class BackupCoordinator:
         request = BackupSaveRequest(self._node.config.node_id, url, tuple(spans), bytes_max)
         try:
             response: BackupSaveResponse = await self._request_transfer(
-                broker_id, request, BackupSaveResponse
+                broker_id, request, BackupSaveResponse, self.uploader.save
             )
         except (PeerError, TimeoutError):
             return None  # no manifest will list an object that the broker has stored
@@ -554,7 +543,7 @@ class BackupCoordinator:
                 request = BackupCheckRequest(self._node.config.node_id, backup.url, saved)
                 try:
                     response = await self._request_transfer(
-                        leader.broker_id, request, BackupCheckResponse
+                        leader.broker_id, request, BackupCheckResponse, self.uploader.check
                     )
                 except (PeerError, TimeoutError):
                     return  # retry in the next round

@@ -74,32 +74,31 @@ class AddPartitionsManager:
         node = self._node
         topic = node.state.topics.get(COORDINATION_TOPIC)
         leader = -1 if topic is None else topic.partitions[number].leader
+        request = EnlistRequest(node.config.node_id, tuple(requested))
         try:
-            if leader == node.config.node_id:
-                return await self.add_locally(number, requested, leader)
-            link = self._transport.link(leader)
-            if link is None:
-                detail = "the transaction's coordinator cannot be reached"
-                raise RefusedError(ErrorCode.LEADER_NOT_AVAILABLE, detail)
-            request = EnlistRequest(node.config.node_id, tuple(requested))
-            return (await link.request(request, EnlistResponse, _TIMEOUT_S)).partitions
+            sent = self._transport.request(leader, request, EnlistResponse, _TIMEOUT_S, self.serve)
+            return (await sent).partitions
         except RefusedError as error:
             return [PartitionAnswer(error.code, error.detail)] * len(requested)
         except PeerError as error:
             detail = f"the transaction's coordinator did not respond: {error}"
             return [PartitionAnswer(ErrorCode.LEADER_NOT_AVAILABLE, detail)] * len(requested)
 
-    async def add_locally(
-        self, number: int, requested: Sequence[Enlistment], broker_id: int
-    ) -> Sequence[PartitionAnswer]:
+    async def serve(self, request: EnlistRequest) -> EnlistResponse:
         """Add partitions to their transactions at a coordinator on this broker.
 
         Raises:
             RefusedError: The coordinator is on another broker, this broker or the sender has stale
                 metadata, or the write's outcome is unknown.
         """
-        coordinator = await self._wait_loaded(number)
-        check_leader(self._node.state, broker_id, requested)
-        responses = coordinator.transactor.add_to_transaction(requested)
+        if not request.partitions:
+            return EnlistResponse(())
+        numbers = {transaction_coordinator(each.transaction_id) for each in request.partitions}
+        if len(numbers) > 1:
+            detail = "the transactions have different coordinators"
+            raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
+        coordinator = await self._wait_loaded(numbers.pop())
+        check_leader(self._node.state, request.broker_id, request.partitions)
+        responses = coordinator.transactor.add_to_transaction(request.partitions)
         await coordinator.committed()
-        return responses
+        return EnlistResponse(tuple(responses))

@@ -191,8 +191,7 @@ class CoordinatorService:
         if known is not None:
             del self._by_partition[number]
             known.end(*self._node.partition_error(COORDINATION_TOPIC, number))
-        log = self._node.logs.get((COORDINATION_TOPIC, number))
-        replica = None if log is None else self._node.replicas.get(log.partition_id)
+        replica = self._node.find_replica(COORDINATION_TOPIC, number)
         if (
             replica is None
             or replica.leading is None

@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from streambus_broker.errors import RefusedError
 from streambus_broker.links.source import RETRIABLE_ERRORS, TIMEOUT_S
-from streambus_broker.network.peers import PeerError
 from streambus_protocol import ErrorCode, LinkProgressRequest, LinkProgressResponse, NamedTuple
 
 if TYPE_CHECKING:
@@ -60,13 +59,9 @@ class LocalCluster(NamedTuple):
         Raises:
             PeerError, RefusedError: The broker does not respond, or rejects the request.
         """
-        if broker_id == self.node.config.node_id:
-            reply: _ResponseT = await self.serve(request)
-            return reply
-        peer = self.quorum.transport.link(broker_id)
-        if peer is None:
-            raise PeerError(f"broker {broker_id} of this cluster cannot be reached")
-        return await peer.request(request, response, TIMEOUT_S)
+        return await self.quorum.transport.request(
+            broker_id, request, response, TIMEOUT_S, self.serve
+        )
 
     async def catch_up(self) -> None:
         """Wait until this broker's metadata holds every acknowledged change.

@@ -41,7 +41,6 @@ if TYPE_CHECKING:
 
     from streambus_broker.coordinators.service import CoordinatorService
     from streambus_broker.links.local import LocalCluster
-    from streambus_broker.partitions.replica import Replica
     from streambus_protocol import LinkOffset
 
 _PAUSE_S_MAX = 0.5
@@ -159,19 +158,13 @@ class SourceCheckpoints:
             if record.leader == self._node.config.node_id:
                 yield number
 
-    def _replica(self, name: str, number: int) -> Replica:
-        log = self._node.logs.get((name, number))
-        if log is None:
-            raise RefusedError(*self._node.partition_error(name, number))
-        return self._node.replicas[log.partition_id]
-
     def _log_ends(self, names: Iterable[str]) -> tuple[CheckpointPartition, ...]:
         found = []
         for topic in map(self._node.state.topic, names):
             if topic.read_only_copy is not None:
                 continue  # its transactions belong to a third cluster
             for number in self._leader_partitions(topic.name):
-                leading, stored = require_leader(self._node, self._replica(topic.name, number))
+                leading, stored = require_leader(self._node, self._node.replica(topic.name, number))
                 offset = leading.high_watermark
                 if offset < leading.epoch_start or not stored.has_producer_state:
                     raise _checkpoint_error(
@@ -209,7 +202,7 @@ class SourceCheckpoints:
         starts, end = dict(partition.open_transactions), partition.end.offset
         if not starts:
             return partition
-        stored = self._replica(partition.topic, partition.partition).stored
+        stored = self._node.replica(partition.topic, partition.partition).stored
         first, undecided = min(starts.values()), RangeCollector()
         try:
             async for header in scan_headers(stored, first, end):

@@ -288,13 +288,10 @@ class SourceHandlers:
         return dict(zip(unsynced, await asyncio.gather(*unsynced.values()), strict=True))
 
     def _replica(self, requested: LinkPosition) -> Replica:
-        node = self._node
-        log = node.logs.get((requested.topic, requested.partition))
-        if log is None:
-            raise RefusedError(*node.partition_error(requested.topic, requested.partition))
-        if node.state.topic(requested.topic).topic_id != requested.topic_id:
+        replica = self._node.replica(requested.topic, requested.partition)
+        if self._node.state.topic(requested.topic).topic_id != requested.topic_id:
             raise RefusedError(ErrorCode.UNKNOWN_TOPIC, "the topic was deleted and recreated")
-        return node.replicas[log.partition_id]
+        return replica
 
     def _read(
         self, replica: Replica, requested: LinkPosition, remaining_bytes: int, *, first: bool

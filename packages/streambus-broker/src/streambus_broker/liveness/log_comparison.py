@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+from functools import partial
 from typing import TYPE_CHECKING
 
 from streambus_broker.config.features import Feature
@@ -126,15 +127,13 @@ async def query_log_ends(
 ) -> dict[int, LogEnd]:
     """Query a broker's log ends, by partition id; the result is empty if it does not respond."""
     request = ReplicaEndsRequest(node.config.node_id, node.state.index, tuple(partition_ids))
-    if broker_id == node.config.node_id:
-        response = await report_log_ends(node, quorum, request)
-    elif (link := quorum.transport.link(broker_id)) is None:
+    serve = partial(report_log_ends, node, quorum)
+    try:
+        response = await quorum.transport.request(
+            broker_id, request, ReplicaEndsResponse, 2 * REQUEST_TIMEOUT_S, serve
+        )
+    except PeerError:
         return {}
-    else:
-        try:
-            response = await link.request(request, ReplicaEndsResponse, 2 * REQUEST_TIMEOUT_S)
-        except PeerError:
-            return {}
     rows = zip(partition_ids, response.last_epochs, response.end_offsets, strict=False)
     return {each: LogEnd(broker_id, epoch, end) for each, epoch, end in rows if end != _NO_REPLICA}
 

@@ -225,11 +225,11 @@ class Registration:
 
     async def _announce_address(self, controller: int) -> None:
         """Send this broker's new address to the controller, which needs it for registration."""
-        link = self._quorum.transport.link(controller)
-        if link is not None:
-            request = AlterMemberRequest("moved", self._node.config.node_id, *self._node.advertised)
-            with contextlib.suppress(PeerError):
-                await link.request(request, AlterMemberResponse, REQUEST_TIMEOUT_S)
+        request = AlterMemberRequest("moved", self._node.config.node_id, *self._node.advertised)
+        with contextlib.suppress(PeerError):
+            await self._quorum.transport.request(
+                controller, request, AlterMemberResponse, REQUEST_TIMEOUT_S
+            )
 
     def own_record(self) -> BrokerRecord | None:
         """This broker's record, if it registered with this data directory; else None."""

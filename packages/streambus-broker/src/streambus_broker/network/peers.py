@@ -76,6 +76,10 @@ class PeerError(BrokerError):
         super().__init__(problem)
 
 
+class NotConnectedError(PeerError):
+    """There is no connection to the broker, so the request was not sent."""
+
+
 class SupersededError(PeerError):
     """`streambus recover` has replaced this broker's cluster with the peer's cluster."""
 

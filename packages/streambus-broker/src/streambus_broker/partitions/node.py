@@ -260,6 +260,24 @@ class Node:
             return None
         return self.common_time.clamp_to_median(self.local_time_ms(), self.steady_s())
 
+    def find_replica(self, topic: str, partition: int) -> Replica | None:
+        """This broker's replica of a partition, leader or follower; None if it has none."""
+        log = self.logs.get((topic, partition))
+        return None if log is None else self.replicas.get(log.partition_id)
+
+    def replica(self, topic: str, partition: int) -> Replica:
+        """Like `find_replica`, but raises `RefusedError` if there is no replica."""
+        if (replica := self.find_replica(topic, partition)) is None:
+            raise RefusedError(*self.partition_error(topic, partition))
+        return replica
+
+    def leader_replica(self, topic: str, partition: int) -> Replica:
+        """Like `replica`, but also raises unless this broker leads it under a valid lease."""
+        replica = self.replica(topic, partition)
+        if replica.leading is None or self.is_lease_expired():
+            raise RefusedError(*self.partition_error(topic, partition))
+        return replica
+
     def partition_error(self, topic: str, partition: int) -> tuple[ErrorCode, str]:
         """Explain why a partition is not served here."""
         if self.closing:

@@ -253,8 +253,7 @@ class QueueService:
     def _find(
         self, group: str, where: QueuePartition, *, create: bool
     ) -> SharePartition | QueueResult:
-        node, log = self._node, self._node.logs.get(where)
-        replica = None if log is None else node.replicas.get(log.partition_id)
+        node, replica = self._node, self._node.find_replica(*where)
         if replica is None or replica.leading is None or node.closing or node.is_lease_expired():
             return QueueResult(*node.partition_error(*where))
         partition = self._partitions.get(key := (group, replica.partition_id))

@@ -39,7 +39,7 @@ if TYPE_CHECKING:
     from streambus_broker.quorum.raft_transport import RaftTransport
     from streambus_protocol import QueueOwner, QueueStateChange, QueueTotals, ReadQueueStateResponse
 
-_ResponseT = TypeVar("_ResponseT")
+_ResponseT = TypeVar("_ResponseT", bound=tuple[Any, ...])
 
 SUCCESS = QueueResult(0, None)
 _TIMEOUT_S = 5.0
@@ -77,18 +77,15 @@ class StateStore:
         record = self._node.state.topics.get(topic)
         is_known = record is not None and partition < len(record.partitions)
         leader = record.partitions[partition].leader if record and is_known else -1
-        if leader == self._node.config.node_id:
-            return await serve(request)
+        response: type[Any] = api_of(type(request)).response
         try:
-            if (link := self._transport.link(leader)) is None:
-                raise PeerError(f"the leader of {topic}[{partition}] cannot be reached")
-            response: Any = await link.request(request, api_of(type(request)).response, _TIMEOUT_S)
+            return await self._transport.request(leader, request, response, _TIMEOUT_S, serve)
         except PeerError as error:
             is_silent = error.code == ErrorCode.INTERNAL
             code = ErrorCode.LEADER_NOT_AVAILABLE if is_silent else ErrorCode(error.code)
-            raise RefusedError(code, str(error)) from error
-        result: _ResponseT = response
-        return result
+            raise RefusedError(
+                code, f"{topic}[{partition}]: {error}" if is_silent else str(error)
+            ) from error
 
     # --- the partition's leader ----------------------------------------------------------------
 

@@ -134,8 +134,8 @@ async def _request_join(
 
 async def leave_quorum(quorum: MetadataQuorum) -> None:
     """Ask the controller to remove this broker from the quorum, if it can be reached."""
-    link = quorum.transport.link(quorum.controller or -1)
-    if link is not None:
-        request = AlterMemberRequest("remove", quorum.node_id, "", 0)
-        with contextlib.suppress(PeerError):
-            await link.request(request, AlterMemberResponse, JOIN_TIMEOUT_S)
+    request, controller = AlterMemberRequest("remove", quorum.node_id, "", 0), quorum.controller
+    with contextlib.suppress(PeerError):
+        await quorum.transport.request(
+            controller or -1, request, AlterMemberResponse, JOIN_TIMEOUT_S
+        )

@@ -9,11 +9,17 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from contextlib import asynccontextmanager
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any, TypeVar
 
 import msgpack
 
-from streambus_broker.network.peers import PeerConnection, PeerError, SupersededError, connect
+from streambus_broker.network.peers import (
+    NotConnectedError,
+    PeerConnection,
+    PeerError,
+    SupersededError,
+    connect,
+)
 from streambus_protocol import ErrorCode, RaftMessagesRequest
 from streambus_raft import (
     AppendReply,
@@ -32,6 +38,9 @@ if TYPE_CHECKING:
 
     from streambus_broker.security.credentials import Credentials
     from streambus_raft import NodeId, PeerMessage, Receiver
+
+_RequestT = TypeVar("_RequestT", bound=tuple[Any, ...])
+_ResponseT = TypeVar("_ResponseT", bound=tuple[Any, ...])
 
 _BACKOFF_S_MIN, _BACKOFF_S_MAX = 0.05, 0.4
 _TIMEOUT_S = 2.0
@@ -158,8 +167,31 @@ class RaftTransport:
         """Whether there is a connection to a node."""
         return node_id in self._connections
 
+    async def request(
+        self,
+        broker_id: int,
+        request: _RequestT,
+        response: type[_ResponseT],
+        timeout_s: float,
+        serve: Callable[[_RequestT], Awaitable[_ResponseT]] | None = None,
+    ) -> _ResponseT:
+        """Send a small request to a broker of this cluster, once.
+
+        If that is this broker, ``serve`` handles the request, without a timeout. It must check
+        epochs as the API's handler does, and its errors propagate.
+
+        Raises:
+            PeerError: The broker is not connected, refused the request, or did not respond.
+        """
+        if serve is not None and broker_id == self._node_id:
+            return await serve(request)
+        if (link := self.link(broker_id)) is None:
+            name = f"broker {broker_id}" if broker_id >= 0 else "the leader"
+            raise NotConnectedError(f"{name} cannot be reached")
+        return await link.request(request, response, timeout_s)
+
     def link(self, node_id: int) -> PeerConnection | None:
-        """Return the Raft connection to a node, which may also carry small requests."""
+        """Return the Raft connection to a node, for uses that need more than `request`."""
         return self._connections.get(node_id)
 
     async def wait_for_connection(self, node_id: int, wait_limit_s: float) -> PeerConnection | None:

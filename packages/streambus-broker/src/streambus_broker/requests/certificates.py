@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 from streambus_broker.controller.commands import RevokeCertificates
 from streambus_broker.errors import BrokerError, RefusedError
-from streambus_broker.network.peers import PeerError
+from streambus_broker.network.peers import NotConnectedError, PeerError
 from streambus_broker.quorum.staleness import check_metadata_current
 from streambus_broker.security.principal import Principal, parse_uri, principal_of
 from streambus_protocol import (
@@ -139,13 +139,15 @@ class CertificateRenewer:
             signed, trusted = await sign(credentials, request, own, hosts)
             return RenewCertificateResponse(0, None, signed, trusted)
         for broker_id in self._node.state.live_brokers - {self._node.config.node_id}:
-            link = self._quorum.transport.link(broker_id)
-            if link is None:
-                continue
             try:
-                response = await link.request(
-                    RenewCertificateRequest(request), RenewCertificateResponse, _SIGN_TIMEOUT_S
+                response = await self._quorum.transport.request(
+                    broker_id,
+                    RenewCertificateRequest(request),
+                    RenewCertificateResponse,
+                    _SIGN_TIMEOUT_S,
                 )
+            except NotConnectedError:
+                continue
             except PeerError as error:
                 problem = str(error)
                 continue

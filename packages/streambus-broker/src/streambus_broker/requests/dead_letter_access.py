@@ -7,6 +7,7 @@ early; `controller.dead_letter_owners` repeats the check for each letter.
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING
 
 from streambus_broker.controller.acl_checks import is_allowed
@@ -70,12 +71,11 @@ class DeadLetterAccess:
     async def _describe(self, call: Call, group: str) -> DescribeGroupsResponse:
         node, request = self._node, DescribeGroupsRequest((group,), details=True)
         leader = node.state.partition(COORDINATION_TOPIC, coordination_partition(group)).leader
+        serve = partial(self._groups.describe, call)
         try:
-            if leader == node.config.node_id:
-                return await self._groups.describe(call, request)
-            if (link := self._quorum.transport.link(leader)) is None:
-                raise PeerError("it cannot be reached")
-            return await link.request(request, DescribeGroupsResponse, _TIMEOUT_S)
+            return await self._quorum.transport.request(
+                leader, request, DescribeGroupsResponse, _TIMEOUT_S, serve
+            )
         except (PeerError, RefusedError) as error:
             detail = f"the group's coordinator is unavailable, so nothing was changed: {error}"
             raise RefusedError(ErrorCode.TOO_BUSY, detail) from error

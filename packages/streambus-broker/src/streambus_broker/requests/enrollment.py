@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 from streambus_broker.controller.commands import AddJoinToken, UseJoinToken
 from streambus_broker.errors import BrokerError, RefusedError
-from streambus_broker.network.peers import PeerError
+from streambus_broker.network.peers import NotConnectedError, PeerError
 from streambus_broker.requests.certificates import sign
 from streambus_broker.security.join_token import TokenText, hash_secret
 from streambus_broker.security.principal import BROKER, Principal
@@ -119,11 +119,12 @@ class EnrollmentApi:
         problem = "no running broker has the CA private key (ca.key)"
         if caller is None or caller.kind != BROKER:
             for broker_id in self._node.state.live_brokers - {self._node.config.node_id}:
-                link = self._quorum.transport.link(broker_id)
-                if link is None:
-                    continue
                 try:
-                    response = await link.request(request, EnrolResponse, _SIGN_TIMEOUT_S)
+                    response = await self._quorum.transport.request(
+                        broker_id, request, EnrolResponse, _SIGN_TIMEOUT_S
+                    )
+                except NotConnectedError:
+                    continue
                 except PeerError as error:
                     problem = str(error)
                     continue

@@ -63,8 +63,8 @@ class ImportsApi:
         log = node.logs.get((name, request.partition))
         if log is None or not log.settings.importing:  # only a restore imports internal topics
             check_not_internal(name)
-        replica = None if log is None else node.replicas.get(log.partition_id)
-        if replica is None or replica.leading is None or node.closing or node.is_lease_expired():
+        replica = node.leader_replica(name, request.partition)
+        if node.closing:
             raise RefusedError(*node.partition_error(name, request.partition))
         if request.topic_id not in (b"", node.state.topics[name].topic_id):
             raise RefusedError(

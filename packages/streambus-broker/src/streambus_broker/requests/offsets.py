@@ -28,7 +28,6 @@ if TYPE_CHECKING:
     from streambus_broker.network.calls import Call
     from streambus_broker.network.steps import Steps
     from streambus_broker.partitions.node import Node
-    from streambus_broker.partitions.replica import Replica
     from streambus_protocol import OffsetQuery
 
 
@@ -89,24 +88,18 @@ class OffsetsApi:
         found = []
         for topic, partition, epoch in request.partitions:
             yield
-            replica = self._leader_replica(topic, partition)
-            if replica is None:
+            replica = self._node.find_replica(topic, partition)
+            if replica is None or replica.leading is None:
                 found.append(EpochEndOffset(*self._node.partition_error(topic, partition), -1, -1))
                 continue
             end = replica.stored.epochs.end_offset_for(epoch, replica.stored.log.next_offset)
             found.append(EpochEndOffset(0, None, end.epoch, end.end_offset))
         return OffsetForLeaderEpochResponse(tuple(found))
 
-    def _leader_replica(self, topic: str, partition: int) -> Replica | None:
-        """Return the partition's local replica if this broker is its leader; otherwise None."""
-        log = self._node.logs.get((topic, partition))
-        replica = None if log is None else self._node.replicas.get(log.partition_id)
-        return None if replica is None or replica.leading is None else replica
-
     def _find(self, query: OffsetQuery, *, committed: bool) -> FoundOffset:
         topic, partition, timestamp_ms = query
         node = self._node
-        replica = self._leader_replica(topic, partition)
+        replica = self._node.find_replica(topic, partition)
         if replica is None or replica.leading is None or node.is_lease_expired():
             return FoundOffset(*node.partition_error(topic, partition), -1, -1, -1)
         log, leader_state = replica.stored.log, replica.leading

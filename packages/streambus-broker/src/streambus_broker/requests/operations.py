@@ -19,7 +19,7 @@ from streambus_broker.controller.settings import (
 )
 from streambus_broker.errors import RefusedError
 from streambus_broker.network.calls import run_in_thread
-from streambus_broker.network.peers import PeerError
+from streambus_broker.network.peers import NotConnectedError, PeerError
 from streambus_broker.partitions.catch_up import is_catching_up, progress_of
 from streambus_broker.partitions.digest import DIGEST_RANGE_BYTES, compute_digest
 from streambus_broker.partitions.unclean_election import find_best_replicas
@@ -145,11 +145,13 @@ class OperationsApi:
         """
         broker_id = request.broker_id
         self._node.state.broker(broker_id)
-        link = self._quorum.transport.link(broker_id)
-        if link is None:
-            raise RefusedError(ErrorCode.INVALID_REQUEST, f"broker {broker_id} is not connected")
         try:
-            response = await link.request(request, AlterMemberResponse, _RESTART_S)
+            response = await self._quorum.transport.request(
+                broker_id, request, AlterMemberResponse, _RESTART_S
+            )
+        except NotConnectedError as error:
+            detail = f"broker {broker_id} is not connected"
+            raise RefusedError(ErrorCode.INVALID_REQUEST, detail) from error
         except PeerError as error:
             raise RefusedError(
                 ErrorCode.REQUEST_TIMED_OUT, f"broker {broker_id} did not respond: {error}"

@@ -9,6 +9,7 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
+from streambus_broker.coordinators.txn.hanging import resolve_outcomes
 from streambus_broker.liveness.log_comparison import report_log_ends
 from streambus_broker.partitions.marker_counts import count_markers
 from streambus_broker.requests import access, visibility
@@ -182,6 +183,9 @@ def group_rows(
 def transaction_rows(node: Node, coordinators: CoordinatorService) -> Iterable[ApiHandler]:
     """The APIs of transactions."""
     api = TransactionsApi(node, coordinators)
+    enlist = _as_handler(coordinators.add_partitions.serve)
+    markers = _as_handler(coordinators.markers.serve)
+    check = _as_handler(partial(resolve_outcomes, coordinators))
     return (
         _client(ApiKey.END_TRANSACTION, api.end, _READ, access.read_group, _UNAUDITED),
         _client(
@@ -189,9 +193,9 @@ def transaction_rows(node: Node, coordinators: CoordinatorService) -> Iterable[A
             shown=visibility.redact_topics("transactions", "partitions"),
         ),
         _client(ApiKey.ABORT_TRANSACTION, api.abort, _OPERATE, access.cluster, diff.abort_changed),
-        _broker(ApiKey.ENLIST, api.add_to_transaction, _OPERATE, access.broker, _UNAUDITED),
-        _broker(ApiKey.WRITE_MARKERS, api.markers, _OPERATE, access.broker, _UNAUDITED),
-        _broker(ApiKey.CHECK_TRANSACTIONS, api.check, _OPERATE, access.broker, _UNAUDITED),
+        _broker(ApiKey.ENLIST, enlist, _OPERATE, access.broker, _UNAUDITED),
+        _broker(ApiKey.WRITE_MARKERS, markers, _OPERATE, access.broker, _UNAUDITED),
+        _broker(ApiKey.CHECK_TRANSACTIONS, check, _OPERATE, access.broker, _UNAUDITED),
     )  # fmt: skip
 
 

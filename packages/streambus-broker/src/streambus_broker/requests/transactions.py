@@ -1,4 +1,4 @@
-"""Requests of producers, operators and other brokers about transactions.
+"""Requests of producers and operators about transactions.
 
 The coordinator serves them (`streambus_broker.coordinators.txn.state`); other brokers return
 NOT_LEADER.
@@ -8,8 +8,6 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from streambus_broker.coordinators.roles import check_coordinator
-from streambus_broker.coordinators.txn.hanging import resolve_outcomes
 from streambus_broker.coordinators.txn.limits import owner_of
 from streambus_broker.errors import RefusedError
 from streambus_broker.requests.groups import authorize_commit
@@ -17,17 +15,11 @@ from streambus_broker.security.principal import user_of
 from streambus_protocol import (
     AbortTransactionRequest,
     AbortTransactionResponse,
-    CheckTransactionsRequest,
-    CheckTransactionsResponse,
     DescribeTransactionsRequest,
     DescribeTransactionsResponse,
     EndTransactionRequest,
     EndTransactionResponse,
-    EnlistRequest,
-    EnlistResponse,
     ErrorCode,
-    WriteMarkersRequest,
-    WriteMarkersResponse,
     coordination_partition,
     transaction_coordinator,
 )
@@ -94,36 +86,3 @@ class TransactionsApi:
             found += coordinator.transactor.describe(request.transaction_ids)
         found.sort(key=lambda each: each.transaction_id)
         return DescribeTransactionsResponse(0, None, tuple(found))
-
-    async def add_to_transaction(self, call: Call, request: EnlistRequest) -> EnlistResponse:
-        """Add another broker's partitions to their transactions."""
-        del call
-        if not request.partitions:
-            return EnlistResponse(())
-        numbers = {transaction_coordinator(each.transaction_id) for each in request.partitions}
-        if len(numbers) > 1:
-            detail = "the transactions have different coordinators"
-            raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
-        responses = await self._coordinators.add_partitions.add_locally(
-            numbers.pop(), request.partitions, request.broker_id
-        )
-        return EnlistResponse(tuple(responses))
-
-    async def check(
-        self, call: Call, request: CheckTransactionsRequest
-    ) -> CheckTransactionsResponse:
-        """Answer another broker's query about transactions that remain open in its partitions."""
-        del call
-        return CheckTransactionsResponse(
-            await resolve_outcomes(self._coordinators, request.transactions)
-        )
-
-    async def markers(self, call: Call, request: WriteMarkersRequest) -> WriteMarkersResponse:
-        """Write the transaction markers that a coordinator sends.
-
-        Raises:
-            RefusedError: This broker's metadata does not name the sender as the coordinator.
-        """
-        del call
-        check_coordinator(self._node.state, request.broker_id, request.markers)
-        return WriteMarkersResponse(await self._coordinators.markers.write_locally(request.markers))

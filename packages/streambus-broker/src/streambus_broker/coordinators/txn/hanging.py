@@ -10,6 +10,7 @@ Source: KIP-664, finding and aborting hanging transactions.
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING
 
 from streambus_broker.coordinators.entries import State
@@ -42,15 +43,15 @@ _REQUESTED_MAX = 1_000
 
 
 async def resolve_outcomes(
-    coordinators: CoordinatorService, requested: Sequence[OpenTransaction]
-) -> tuple[str, ...]:
+    coordinators: CoordinatorService, request: CheckTransactionsRequest
+) -> CheckTransactionsResponse:
     """Look up or decide the outcome of transactions at a coordinator on this broker.
 
     Raises:
         RefusedError: The coordinator is on another broker, or its decision is not committed.
     """
-    if not requested:
-        return ()
+    if not (requested := request.transactions):
+        return CheckTransactionsResponse(())
     numbers = {transaction_coordinator(each.transaction_id) for each in requested}
     if len(numbers) != 1:
         raise RefusedError(
@@ -60,7 +61,7 @@ async def resolve_outcomes(
     coordinator = await coordinators.wait_loaded(numbers.pop())
     states = tuple(coordinator.transactor.resolve_hanging(each).value for each in requested)
     await coordinator.committed()
-    return states
+    return CheckTransactionsResponse(states)
 
 
 class HangingTransactions:
@@ -145,13 +146,12 @@ class HangingTransactions:
         Raises:
             RefusedError, PeerError: The coordinator is not available.
         """
-        node, link = self._node, self._transport.link(broker_id)
-        if broker_id == node.config.node_id:
-            return await resolve_outcomes(self._coordinators, requested)
-        if link is None:
-            raise RefusedError(ErrorCode.NOT_LEADER, "the transaction has no coordinator")
-        request = CheckTransactionsRequest(node.config.node_id, tuple(requested))
-        return (await link.request(request, CheckTransactionsResponse, _TIMEOUT_S)).states
+        request = CheckTransactionsRequest(self._node.config.node_id, tuple(requested))
+        serve = partial(resolve_outcomes, self._coordinators)
+        response = await self._transport.request(
+            broker_id, request, CheckTransactionsResponse, _TIMEOUT_S, serve
+        )
+        return response.states
 
     async def write_marker(
         self, requested: OpenTransaction, last_write: object, *, commit: bool

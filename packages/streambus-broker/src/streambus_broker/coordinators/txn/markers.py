@@ -112,6 +112,16 @@ class MarkerSender:
             )  # fmt: skip
             self._enqueue(_PendingMarker(each, marker, on_marked, counts))
 
+    async def serve(self, request: WriteMarkersRequest) -> WriteMarkersResponse:
+        """Write the transaction markers that a coordinator on this broker or another one sends.
+
+        Raises:
+            RefusedError: This broker's metadata does not name the sender as the coordinator. It may
+                have been deposed while its marker was queued.
+        """
+        check_coordinator(self._node.state, request.broker_id, request.markers)
+        return WriteMarkersResponse(await self.write_locally(request.markers))
+
     def close(self) -> None:
         """Stop sending markers."""
         self._queues.clear()
@@ -151,20 +161,11 @@ class MarkerSender:
     async def _write(
         self, leader: int, markers: Sequence[TransactionMarker]
     ) -> Sequence[PartitionAnswer]:
-        node_id = self._node.config.node_id
-        if leader == node_id:
-            try:  # a coordinator may have been deposed while its marker was queued
-                check_coordinator(self._node.state, node_id, markers)
-            except RefusedError as error:
-                return [PartitionAnswer(error.code, error.detail)] * len(markers)
-            return await self.write_locally(markers)
-        link = self.transport.link(leader)
-        if link is None:
-            return [PartitionAnswer(ErrorCode.LEADER_NOT_AVAILABLE, None)] * len(markers)
+        request = WriteMarkersRequest(self._node.config.node_id, tuple(markers))
         try:
-            response = await link.request(
-                WriteMarkersRequest(node_id, tuple(markers)), WriteMarkersResponse, _TIMEOUT_S
+            response = await self.transport.request(
+                leader, request, WriteMarkersResponse, _TIMEOUT_S, self.serve
             )
-        except PeerError as error:
+        except (PeerError, RefusedError) as error:
             return [PartitionAnswer(error.code or ErrorCode.INTERNAL, str(error))] * len(markers)
         return response.partitions

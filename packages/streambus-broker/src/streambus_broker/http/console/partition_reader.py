@@ -150,12 +150,11 @@ class PartitionReader:
     def local_log(self, topic: str, partition: int) -> PartitionLog | None:
         """The partition's log, if this broker may serve it to readers."""
         node = self._node
-        log = node.logs.get((topic, partition))
-        replica = None if log is None else node.replicas.get(log.partition_id)
+        replica = node.find_replica(topic, partition)
         if replica is None:
             return None
         leads = replica.leading is not None and not node.is_lease_expired()
-        return log if leads or node.can_serve_follower_reads(replica) else None
+        return replica.stored.log if leads or node.can_serve_follower_reads(replica) else None
 
     async def fetch_ranges(
         self, topic: TopicRecord, only: Iterable[int] | None = None

@@ -25,7 +25,7 @@ from streambus_broker.errors import RefusedError
 from streambus_broker.kafka.group.classic_requests import ClusterHandler
 from streambus_broker.kafka.translation import kafka_code
 from streambus_broker.network.calls import TimeSlice
-from streambus_broker.network.peers import PeerError
+from streambus_broker.network.peers import NotConnectedError, PeerError
 from streambus_broker.partitions.node import wait_for_commit
 from streambus_protocol import (
     COORDINATION_TOPIC,
@@ -71,6 +71,8 @@ class WriteTxnMarkers(ClusterHandler):
                         await self._abort(marker, topic.name, number)
                 except RefusedError as error:
                     codes.append(kafka_code(error.code))
+                except NotConnectedError:
+                    codes.append(kafka_code(ErrorCode.NOT_LEADER))
                 except PeerError as error:
                     codes.append(kafka_code(error.code or ErrorCode.NOT_LEADER))
                 except TimeoutError:
@@ -89,7 +91,7 @@ class WriteTxnMarkers(ClusterHandler):
         if marker.transaction_result:
             raise RefusedError(ErrorCode.INVALID_REQUEST, "only a producer can commit")
         check_not_mirror(self.node.state, topic)
-        replica, producer_id = self._leader_replica(topic, number), marker.producer_id
+        replica, producer_id = self.node.leader_replica(topic, number), marker.producer_id
         epoch = self._open_epoch(replica, producer_id)
         latest = replica.stored.log.producers.epoch_of(producer_id) if epoch is None else epoch
         if marker.producer_epoch < latest:
@@ -99,15 +101,9 @@ class WriteTxnMarkers(ClusterHandler):
             await self._abort_open(replica, OpenTransaction(producer_id, epoch, *where))
             while self._open_epoch(replica, producer_id) == epoch:
                 await asyncio.sleep(_POLL_S)
-                replica = self._leader_replica(topic, number)
+                replica = self.node.leader_replica(topic, number)
         if problem := await wait_for_commit(self.node, replica, replica.stored.log.next_offset):
             raise RefusedError(ErrorCode.NOT_LEADER, problem)
-
-    def _leader_replica(self, topic: str, number: int) -> Replica:
-        log = self.node.logs.get((topic, number))
-        if log is None or not log.leads or self.node.is_lease_expired():
-            raise RefusedError(*self.node.partition_error(topic, number))
-        return self.node.replicas[log.partition_id]
 
     def _open_epoch(self, replica: Replica, producer_id: int) -> int | None:
         """The epoch of a producer's open transaction in a partition; None if it has none."""
@@ -140,15 +136,15 @@ class WriteTxnMarkers(ClusterHandler):
         """Have the coordinator abort, unless the transaction has another epoch or partition."""
         coordinators = self.groups.coordinators
         number = transaction_coordinator(request.transaction_id)
-        if leader == self.node.config.node_id:
+
+        async def serve(_: AbortTransactionRequest) -> AbortTransactionResponse:
             (await coordinators.wait_loaded(number)).transactor.abort(*request)
-            return
-        link = coordinators.markers.transport.link(leader)
-        if link is None:
-            raise RefusedError(ErrorCode.NOT_LEADER, "the transaction has no coordinator")
+            return AbortTransactionResponse(0, None)
+
         if self.node.state.brokers[leader].level_max < Feature.CHECKED_ABORTS.level:
             raise RefusedError(ErrorCode.UNSUPPORTED_VERSION, f"upgrade broker {leader} first")
-        await link.request(request, AbortTransactionResponse, _TIMEOUT_S)
+        transport = coordinators.markers.transport
+        await transport.request(leader, request, AbortTransactionResponse, _TIMEOUT_S, serve)
 
     def to_response(self, found: Any, throttle_ms: int) -> Any:
         """Return the response unchanged; it has no field for a throttle time."""

@@ -106,13 +106,8 @@ class DeleteRecords(DirectHandler):
             RefusedError: Another broker leads the partition, or the topic is internal.
         """
         check_not_internal(topic)
-        node = self.node
-        check_not_mirror(node.state, topic)
-        log = node.logs.get((topic, partition))
-        replica = None if log is None else node.replicas.get(log.partition_id)
-        if log is None or replica is None or replica.leading is None or node.is_lease_expired():
-            raise RefusedError(*node.partition_error(topic, partition))
-        return replica
+        check_not_mirror(self.node.state, topic)
+        return self.node.leader_replica(topic, partition)
 
     def _advance_log_start(self, log: PartitionLog, offset: int) -> bool:
         """Advance the local log start offset; return False if the offset is out of range.
