@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING, Any
 
 from streambus_broker.kafka.settings import SCOPES
 from streambus_broker.kafka.topic_ids import UNKNOWN, names_by_id
-from streambus_broker.network.duplicate_entries import check_duplicates
 from streambus_broker.requests.authorizer import CLUSTER, Resource
 from streambus_protocol import NamedTuple
 
@@ -66,12 +65,15 @@ class DeniedItems(NamedTuple):
 
 
 def split_by_authorization(
-    key: int, request: Any, node: Node, authorize: Callable[[Resource], RefusedError | None]
+    items: Sequence[ItemFields],
+    request: Any,
+    node: Node,
+    authorize: Callable[[Resource], RefusedError | None],
 ) -> tuple[Any, DeniedItems | None]:
     """Split a request's items, such as topics, into authorized and unauthorized items.
 
     Args:
-        key: The Kafka API key.
+        items: The fields that may list the items; the first non-empty one is used.
         request: Kafka's request.
         node: This broker, used to resolve topic ids to names.
         authorize: Returns the authorization error for a resource, or None if access is allowed.
@@ -79,7 +81,7 @@ def split_by_authorization(
     Raises:
         RefusedError: Every part of the request is refused.
     """
-    parts = next((each for each in _ITEM_FIELDS.get(key, ()) if getattr(request, each.asked)), None)
+    parts = next((each for each in items if getattr(request, each.asked)), None)
     if parts is None:
         return request, None
     requested: Sequence[Any] = getattr(request, parts.asked)
@@ -102,43 +104,34 @@ def split_by_authorization(
     return half(False), DeniedItems(half(True), first, denied, parts.answered)
 
 
-def reject_duplicate_items(key: int, request: Any) -> None:
-    """Reject a request with too many duplicate groups, partitions or resources.
-
-    Raises:
-        RefusedError: It repeats too many names.
-    """
-    named = _DUPLICATE_KEYS.get(key)
-    if named is not None:
-        check_duplicates(named(request))
-
-
-def _topic(item: Any, _: Node) -> Resource:
+def topic_of(item: Any, _: Node) -> Resource:
     """The topic in an item's ``topic`` or ``name`` field."""
     name = item.topic if hasattr(item, "topic") else item.name
     return Resource("topic", name)
 
 
-def _topic_by_name_or_id(item: Any, node: Node) -> Resource:
+def topic_by_name_or_id(item: Any, node: Node) -> Resource:
     """Return the topic resource for an item's name or id; an unknown id matches no topic."""
     return Resource("topic", item.name or names_by_id(node).get(item.topic_id, UNKNOWN))
 
 
-def _config_resource(item: Any, _: Node) -> Resource:
+def config_resource(item: Any, _: Node) -> Resource:
     """Return the resource to authorize: the topic or the group, otherwise the cluster."""
     scope = SCOPES.get(item.resource_type, "")
     return Resource(scope, item.resource_name) if scope in ("topic", "group") else CLUSTER
 
 
-def _topic_by_name(item: str, _: Node) -> Resource:
+def topic_by_name(item: str, _: Node) -> Resource:
+    """The topic of an item that is only a name."""
     return Resource("topic", item)
 
 
-def _group(item: Any, _: Node) -> Resource:
+def group_of(item: Any, _: Node) -> Resource:
+    """The group of an item that is a name, or has a ``group_id``."""
     return Resource("group", item if isinstance(item, str) else item.group_id)
 
 
-def _requested_offsets(request: Any) -> list[Hashable]:
+def requested_offsets(request: Any) -> list[Hashable]:
     """List an OffsetFetch request's entries, to detect duplicates.
 
     A group is one entry if all its offsets are requested. Otherwise each of its requested
@@ -153,43 +146,3 @@ def _requested_offsets(request: Any) -> list[Hashable]:
         if topic.name  # all unknown ids have the empty name
         for number in topic.partition_indexes
     ]
-
-
-_DUPLICATE_KEYS: dict[int, Callable[[Any], Sequence[Hashable]]] = {
-    9: _requested_offsets,
-    15: lambda request: request.groups,
-    32: lambda request: [(each.resource_type, each.resource_name) for each in request.resources],
-    69: lambda request: request.group_ids,
-    77: lambda request: request.group_ids,
-    90: lambda request: [each.group_id for each in request.groups],
-}
-"""For each Kafka API key, a function that lists the request entries with large responses."""
-
-_ITEM_FIELDS: dict[int, tuple[ItemFields, ...]] = {
-    1: (ItemFields("topics", "responses", _topic),),
-    2: (ItemFields("topics", "topics", _topic),),
-    3: (ItemFields("topics", "topics", _topic_by_name_or_id),),
-    9: (ItemFields("groups", "groups", _group),),
-    15: (ItemFields("groups", "groups", _group),),
-    19: (ItemFields("topics", "topics", _topic),),
-    20: (
-        ItemFields("topics", "responses", _topic_by_name_or_id),
-        ItemFields("topic_names", "responses", _topic_by_name),
-    ),
-    21: (ItemFields("topics", "topics", _topic),),
-    23: (ItemFields("topics", "topics", _topic),),
-    32: (ItemFields("resources", "results", _config_resource),),
-    33: (ItemFields("resources", "responses", _config_resource),),
-    37: (ItemFields("topics", "results", _topic),),
-    42: (ItemFields("groups_names", "results", _group),),
-    61: (ItemFields("topics", "topics", _topic),),
-    69: (ItemFields("group_ids", "groups", _group),),
-    75: (ItemFields("topics", "topics", _topic),),
-    77: (ItemFields("group_ids", "groups", _group),),
-    90: (ItemFields("groups", "groups", _group),),
-    44: (ItemFields("resources", "responses", _config_resource),),
-}
-"""For each Kafka API key, the message fields that list separately authorized items.
-
-The first non-empty field is used.
-"""

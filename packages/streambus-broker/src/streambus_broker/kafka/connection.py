@@ -22,11 +22,7 @@ from streambus_broker.controller.quotas import HANDLER
 from streambus_broker.coordinators.txn.late_requests import Origin
 from streambus_broker.errors import RefusedError
 from streambus_broker.kafka.admin.client_quotas import mutation_refusal
-from streambus_broker.kafka.authorization import (
-    DeniedItems,
-    reject_duplicate_items,
-    split_by_authorization,
-)
+from streambus_broker.kafka.authorization import DeniedItems, split_by_authorization
 from streambus_broker.kafka.fetch_session import serve_in_session
 from streambus_broker.kafka.group.classic_requests import DirectHandler
 from streambus_broker.kafka.large_responses import LARGE_REQUEST_BYTES, SlicedTranslation, is_large
@@ -49,6 +45,7 @@ from streambus_broker.kafka.table import (
 from streambus_broker.kafka.topic_ids import resolve_topic_ids
 from streambus_broker.network.calls import PAUSE_MS_MAX, TimeSlice, run_in_thread
 from streambus_broker.network.connection import ApiStats, Connection
+from streambus_broker.network.duplicate_entries import check_duplicates
 from streambus_broker.requests.meters import MUTATIONS
 from streambus_protocol import ACKS_NONE, ApiKey, ErrorCode, ProtocolError, kafka
 from streambus_protocol.kafka.messages.sasl_authenticate import SaslAuthenticateRequest
@@ -152,16 +149,17 @@ class KafkaCall(OrderedCall):
             self.impose_throttle(min(throttle_ms, PAUSE_MS_MAX))
         return self.build_response(found)
 
-    def refuse_mutation(self, key: int, meter: Meter | None) -> bool:
+    def refuse_mutation(self, spec: ApiSpec, meter: Meter | None) -> bool:
         """Answer a request if the mutation quota forbids it now; return whether it does."""
-        if meter is None:
-            return False
+        translation, strict_from = self.translation, spec.strict_quota_from
+        if meter is None or strict_from is None or translation.version < strict_from:
+            return False  # an older client is served, and throttled afterwards
         throttle_ms = meter.throttle_time_ms(self.connection.server.loop.time(), MUTATIONS)
-        response = mutation_refusal(key, self.translation, throttle_ms) if throttle_ms else None
-        if response is not None:
-            self.impose_throttle(throttle_ms)
-            self.frame = self._frame(response)
-        return response is not None
+        if not throttle_ms or getattr(translation.request, "validate_only", False):
+            return False
+        self.impose_throttle(throttle_ms)
+        self.frame = self._frame(mutation_refusal(translation, spec.items[0].answered, throttle_ms))
+        return True
 
     def defer(self, message: Any) -> bool:
         """Build a large response in a task; the connection's later requests wait for it."""
@@ -496,7 +494,7 @@ class KafkaConnection(Connection):
             request = decode()
         is_renamed = mentions_offsets_topic(frame)
         request = resolve_topic_ids(
-            self._node, key, version, map_topic_names(request) if is_renamed else request
+            self._node, spec.topic_ids, version, map_topic_names(request) if is_renamed else request
         )
         refused: DeniedItems | RefusedError | None = None
         if self._pipeline.has_authorizer:
@@ -507,7 +505,9 @@ class KafkaConnection(Connection):
                 spec.translation.operation,
             )
             try:
-                request, refused = split_by_authorization(key, request, self._node, authorize)
+                request, refused = split_by_authorization(
+                    spec.items, request, self._node, authorize
+                )
             except RefusedError as error:
                 refused = error
         translation = spec.translation(request, version, self._node)
@@ -522,11 +522,12 @@ class KafkaConnection(Connection):
         try:
             if isinstance(refused, RefusedError):
                 raise refused
-            reject_duplicate_items(key, request)
+            if spec.distinct is not None:
+                check_duplicates(spec.distinct(request))
             translation.validate()
             if refused is not None:
                 call.merge_denied = self._make_denial_merger(spec, refused, version)
-            if call.refuse_mutation(key, self._pipeline.meter_of(self, call.api)):
+            if call.refuse_mutation(spec, self._pipeline.meter_of(self, call.api)):
                 return stats
             if isinstance(translation, DirectHandler):
                 self._pipeline.authorize_request(call, translation.native)

@@ -22,21 +22,20 @@ UNKNOWN = ""
 """The topic name for an unknown id."""
 
 
-class _TopicFields(NamedTuple):
-    """Where a request lists its topics and their names, and the first version with topic ids."""
+class TopicIds(NamedTuple):
+    """How a request's ``topics`` use ids.
 
-    topics: str
-    name: str
+    Attributes:
+        version_from: The first version with topic ids.
+        name: The field of a topic that holds its name.
+        per_group: Whether each of the request's ``groups`` has its own topics.
+    """
+
     version_from: int
+    name: str
+    per_group: bool = False
 
 
-_OFFSET_FETCH = 9
-_BY_ID = {
-    1: _TopicFields("topics", "topic", 13),
-    8: _TopicFields("topics", "name", 10),
-    _OFFSET_FETCH: _TopicFields("topics", "name", 10),
-}
-"""The topic fields of the requests that can use topic ids, by Kafka API key."""
 _NAME_CACHE: WeakKeyDictionary[Node, tuple[int, dict[bytes, str]]] = WeakKeyDictionary()
 
 
@@ -50,19 +49,18 @@ def names_by_id(node: Node) -> Mapping[bytes, str]:
     return known[1]
 
 
-def resolve_topic_ids(node: Node, key: int, version: int, request: Any) -> Any:
+def resolve_topic_ids(node: Node, where: TopicIds | None, version: int, request: Any) -> Any:
     """Fill in the names of topics that a request gives by id; `UNKNOWN` for unknown ids.
 
     Args:
         node: This broker.
-        key: The Kafka API key.
+        where: How the API uses topic ids; None if it has none to resolve.
         version: The request's version.
         request: Kafka's request.
     """
-    where = _BY_ID.get(key)
     if where is None or version < where.version_from:
         return request
-    if key == _OFFSET_FETCH:
+    if where.per_group:
         groups = (
             group if group.topics is None else _fill_names(node, group, where)
             for group in request.groups
@@ -71,10 +69,10 @@ def resolve_topic_ids(node: Node, key: int, version: int, request: Any) -> Any:
     return _fill_names(node, request, where)
 
 
-def _fill_names(node: Node, holder: Any, where: _TopicFields) -> Any:
+def _fill_names(node: Node, holder: Any, where: TopicIds) -> Any:
     names = names_by_id(node)
     topics = (
         topic._replace(**{where.name: names.get(bytes(topic.topic_id), UNKNOWN)})
-        for topic in getattr(holder, where.topics)
+        for topic in holder.topics
     )
-    return holder._replace(**{where.topics: tuple(topics)})
+    return holder._replace(topics=tuple(topics))

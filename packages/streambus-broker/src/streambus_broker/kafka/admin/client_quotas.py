@@ -22,8 +22,6 @@ if TYPE_CHECKING:
     from streambus_broker.partitions.node import Node
 
 _EXACT, _DEFAULT, _ANY = range(3)
-_STRICT_MUTATIONS = {19: (6, "topics"), 20: (5, "responses"), 37: (3, "results")}
-"""By API key: the first version whose clients retry a refused mutation, and the list of results."""
 
 
 class _QuotaRequest(DirectHandler):
@@ -128,15 +126,11 @@ def _code(code: int) -> KafkaErrorCode:
     return kafka_code(code)
 
 
-def mutation_refusal(key: int, translation: Translation, throttle_ms: int) -> Any:
+def mutation_refusal(translation: Translation, field: str, throttle_ms: int) -> Any:
     """Build the response to a client that is over its mutation quota (KIP-599).
 
-    Returns None if the request has to be served, and the client throttled afterwards.
+    ``field`` names the list of results in the response.
     """
-    version_min, field = _STRICT_MUTATIONS.get(key, (0, ""))
-    is_dry_run = getattr(translation.request, "validate_only", False)
-    if not field or translation.version < version_min or is_dry_run:
-        return None
     detail = "the quota controller_mutation_rate is exceeded; retry after the throttle time"
     found = translation.rejection_response(ErrorCode.TOO_BUSY, detail)
     response: Any = translation.to_response(found, throttle_ms)
