@@ -6,6 +6,7 @@ Start here: ``FrameDecoder`` splits a stream into frames, and ``APIS`` lists the
 storage and replication. ``docs/formats`` describes the bytes for other languages.
 """
 
+# `python -m tools.protocol_exports` writes `__all__` and the imports from `_messages`.
 from streambus_protocol._audit import AUDIT_START, FORGOTTEN, AuditReader, seal_entry
 from streambus_protocol._batches import (
     decode_columns,
