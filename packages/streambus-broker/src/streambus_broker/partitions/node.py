@@ -30,6 +30,7 @@ from streambus_broker.controller.common_time import ClusterClock
 from streambus_broker.controller.election import min_in_sync_of
 from streambus_broker.controller.lease import NEVER_S
 from streambus_broker.controller.settings import effective_value
+from streambus_broker.errors import RefusedError
 from streambus_broker.log.delayed_fetch import FetchPurgatory
 from streambus_broker.log.durability import DurabilityQueue
 from streambus_broker.log.keys import (
