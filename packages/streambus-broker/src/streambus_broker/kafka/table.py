@@ -220,7 +220,9 @@ SUPPORTED_APIS: dict[int, ApiSpec] = {
         ApiSpec(
             32, "kafka_describe_configs", 1, 4, DescribeConfigsTranslation,
             items=(ItemFields("resources", "results", config_resource),),
-            distinct=lambda request: [(e.resource_type, e.resource_name) for e in request.resources],
+            distinct=lambda request: [
+                (each.resource_type, each.resource_name) for each in request.resources
+            ],
         ),
         ApiSpec(
             42, "kafka_delete_groups", 0, 3, DeleteGroups,
