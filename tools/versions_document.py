@@ -5,7 +5,7 @@ from __future__ import annotations
 from streambus_broker import __version__
 from streambus_broker.config.features import Feature
 from streambus_broker.config.scoped import SETTING_LEVELS
-from streambus_broker.controller import commands, state
+from streambus_broker.controller import commands, snapshot
 from streambus_broker.coordinators.entries import ENTRY_VERSION
 from streambus_broker.quorum import identity
 from streambus_protocol import APIS
@@ -36,7 +36,7 @@ FORMATS = (
     ("[manifest](../formats/manifest.md)", MANIFEST_VERSION),
     ("[entries of the metadata log](../formats/raft-log.md)", codec.FORMAT_VERSION),
     ("metadata commands", commands.FORMAT_VERSION),
-    ("metadata snapshots", state.SNAPSHOT_VERSION),
+    ("metadata snapshots", snapshot.SNAPSHOT_VERSION),
     ("identity of a data directory", identity.FORMAT_VERSION),
     ("[groups and transactions](../formats/coordination.md)", ENTRY_VERSION),
 )

@@ -1,17 +1,12 @@
-"""The cluster metadata that Raft replicates, changes to it, and its snapshots. Pure."""
+"""The cluster metadata that Raft replicates, and changes to it. Pure."""
 
 from __future__ import annotations
 
 from dataclasses import dataclass, field, fields, replace
 from typing import TYPE_CHECKING, Any
 
-import msgpack
-
-from streambus_broker.controller import client_quotas, election, placement
-from streambus_broker.controller.acls import Acl, Acls
-from streambus_broker.controller.brokers import BrokerRecord
-from streambus_broker.controller.grants import Grant
-from streambus_broker.controller.link_records import Checkpoint, LinkRecord
+from streambus_broker.controller import election, placement
+from streambus_broker.controller.acls import Acls
 from streambus_broker.controller.records import (
     BackupRecord,
     ClusterRecord,
@@ -21,8 +16,8 @@ from streambus_broker.controller.records import (
 )
 from streambus_broker.controller.schemas import Schemas
 from streambus_broker.controller.scoped_settings import ScopedSettings
+from streambus_broker.controller.snapshot import decode_snapshot, encode_snapshot
 from streambus_broker.controller.topic_defaults import NO_DEFAULTS, TopicDefaults
-from streambus_broker.controller.truncations import Truncation
 from streambus_broker.controller.users import Users
 from streambus_broker.errors import RefusedError
 from streambus_protocol import COORDINATION_TOPIC, ErrorCode, NamedTuple
@@ -30,11 +25,12 @@ from streambus_protocol import COORDINATION_TOPIC, ErrorCode, NamedTuple
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
+    from streambus_broker.controller.brokers import BrokerRecord
     from streambus_broker.controller.client_quotas import ClientQuotas
     from streambus_broker.controller.commands import ChangeSchemas
+    from streambus_broker.controller.grants import Grant
+    from streambus_broker.controller.link_records import Checkpoint, LinkRecord
     from streambus_broker.controller.truncations import Truncations
-
-SNAPSHOT_VERSION = 1
 
 
 class PartitionRef(NamedTuple):
@@ -328,55 +324,22 @@ class ClusterState:
         if changes.restored is not None:
             self.replace_with(changes.restored)
             return
+        for name in _REPLACED:
+            if (value := getattr(changes, name)) is not None:
+                setattr(self, name, value)
         for topic in changes.topics:
             self.topics[topic.name] = topic
         for name in changes.deleted:
             del self.topics[name]
-        if changes.cluster is not None:
-            self.cluster = changes.cluster
         for broker in changes.brokers:
             self.brokers[broker.broker_id] = broker
             self.removed.pop(broker.broker_id, None)
         for broker_id in changes.removed:
             self.removed[broker_id] = self.brokers.pop(broker_id).storage_id
-        if changes.settings is not None:
-            self.settings = changes.settings
-        if changes.scoped_settings is not None:
-            self.scoped_settings = changes.scoped_settings
-        if changes.topic_defaults is not None:
-            self.topic_defaults = changes.topic_defaults
-        if changes.grants is not None:
-            self.grants = changes.grants
-        if changes.acls is not None:
-            self.acls = changes.acls
-        if changes.quotas is not None:
-            self.quotas = changes.quotas
-        if changes.client_quotas is not None:
-            self.client_quotas = changes.client_quotas
-        if changes.revoked is not None:
-            self.revoked = changes.revoked
-        if changes.audited is not None:
-            self.audited = changes.audited
-        if changes.truncations is not None:
-            self.truncations = changes.truncations
-        if changes.stamps is not None:
-            self.stamps = changes.stamps
-        if changes.users is not None:
-            self.users = changes.users
-        if changes.join_tokens is not None:
-            self.join_tokens = changes.join_tokens
         if changes.schemas is not None:
             self.schemas.adopt(changes.schemas)
         if changes.backup is not None:
             self.backup = changes.backup[0] if changes.backup else None
-        if changes.backup_writers is not None:
-            self.backup_writers = changes.backup_writers
-        if changes.links is not None:
-            self.links = changes.links
-        if changes.checkpoints is not None:
-            self.checkpoints = changes.checkpoints
-        if changes.next_producer_id is not None:
-            self.next_producer_id = changes.next_producer_id
 
     # --- helpers -------------------------------------------------------------------------------
 
@@ -411,49 +374,7 @@ class ClusterState:
 
     def encode(self) -> bytes:
         """The whole state as bytes."""
-        cluster = self.cluster
-        optional: list[Any] = [
-            self.checkpoints,
-            client_quotas.to_rows(self.client_quotas),
-            self.scoped_settings.rows(),
-            sorted(self.acls.topic_wide),
-        ]
-        while optional and not optional[-1]:  # keep the bytes that earlier releases write
-            optional.pop()
-        packed: bytes = msgpack.packb(
-            [
-                SNAPSHOT_VERSION,
-                self.index,
-                [
-                    cluster.cluster_id,
-                    cluster.next_partition_id,
-                    cluster.level,
-                    cluster.epochs_from,
-                    *cluster.skipped_ids,
-                ],
-                [broker.row() for broker in self.brokers.values()],
-                [topic.encode() for topic in self.topics.values()],
-                self.next_producer_id,
-                self.settings,
-                self.removed,
-                self.grants,
-                self.audited,
-                self.quotas,
-                self.users.row(),
-                self.revoked,
-                self.join_tokens,
-                self.schemas.row(),
-                self.backup,
-                self.links,
-                self.stamps,
-                self.backup_writers,
-                self.topic_defaults,
-                list(self.acls),
-                self.truncations,
-                *optional,
-            ]
-        )
-        return packed
+        return encode_snapshot(self)
 
     def replace_with(self, other: ClusterState) -> None:
         """Take over the contents of another state, which must not be used afterwards."""
@@ -466,49 +387,10 @@ class ClusterState:
         Raises:
             ValueError: The data is from a later release, or is not a snapshot.
         """
-        try:
-            row = msgpack.unpackb(data, strict_map_key=False)
-            version, index, cluster, brokers, stored, next_producer_id, settings, removed = row[:8]
-            if version != SNAPSHOT_VERSION:
-                raise ValueError(f"version {version}, this broker reads {SNAPSHOT_VERSION}")
-            decoded = [TopicRecord.decode(topic) for topic in stored]
-            records = [BrokerRecord.from_row(row) for row in brokers]
-            self.cluster = ClusterRecord(*cluster[:4])._replace(
-                skipped_ids=tuple((first, last) for first, last in cluster[4:])
-            )
-            if len(cluster) == 2:  # a snapshot of format 1, which had no level: see `format_1`
-                self.cluster = self.cluster._replace(level=0)
-            granted = row[8] if len(row) > 8 else {}
-            self.grants = {user: tuple(map(Grant._make, each)) for user, each in granted.items()}
-            audited = row[9] if len(row) > 9 else {}
-            self.audited = {int(broker): (each[0], each[1]) for broker, each in audited.items()}
-            self.quotas = row[10] if len(row) > 10 else {}
-            self.users = Users.from_row(row[11]) if len(row) > 11 else Users()
-            self.revoked = row[12] if len(row) > 12 else {}
-            tokens = row[13] if len(row) > 13 else {}
-            self.schemas = Schemas.from_row(row[14]) if len(row) > 14 else Schemas()
-            self.join_tokens = {name: JoinToken._make(each) for name, each in tokens.items()}
-            saved_to = row[15] if len(row) > 15 else None
-            self.backup = None if saved_to is None else BackupRecord._make(saved_to)
-            linked = row[16] if len(row) > 16 else {}
-            self.links = {name: LinkRecord.from_row(each) for name, each in linked.items()}
-            self.stamps = dict(row[17]) if len(row) > 17 else {}
-            writers = row[18] if len(row) > 18 else {}
-            self.backup_writers = {url: tuple(each) for url, each in writers.items()}
-            self.topic_defaults = TopicDefaults.from_row(row[19]) if len(row) > 19 else NO_DEFAULTS
-            self.acls = Acls(
-                map(Acl._make, row[20] if len(row) > 20 else ()),
-                map(Acl._make, row[25] if len(row) > 25 else ()),
-            )
-            lost = row[21] if len(row) > 21 else {}
-            self.truncations = {key: tuple(map(Truncation._make, lost[key])) for key in lost}
-            atomic = row[22] if len(row) > 22 else {}
-            self.checkpoints = {name: Checkpoint.from_row(atomic[name]) for name in atomic}
-            self.client_quotas = client_quotas.from_rows(row[23] if len(row) > 23 else ())
-            self.scoped_settings = ScopedSettings(row[24] if len(row) > 24 else ())
-        except (TypeError, ValueError, IndexError, msgpack.UnpackException) as exc:
-            raise ValueError(f"not a snapshot of the metadata: {exc}") from exc
-        self.index, self.changed_index, self.next_producer_id = index, index, next_producer_id
-        self.settings, self.removed = dict(settings), dict(removed)
-        self.brokers = {record.broker_id: record for record in records}
-        self.topics = {topic.name: topic for topic in decoded}
+        found = decode_snapshot(data)
+        self.replace_with(ClusterState(**found, changed_index=found["index"]))
+
+
+_MERGED = {"topics", "brokers", "removed", "schemas", "backup"}
+_REPLACED = {each.name for each in fields(ClusterState)} & set(MetadataDelta._fields) - _MERGED
+"""The attributes that a `MetadataDelta` replaces as a whole."""
