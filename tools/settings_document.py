@@ -27,7 +27,9 @@ Durations are in milliseconds and sizes in bytes, unless they have a
 TOPIC = """
 ## Topics
 
-Unset values come from `default_<setting>`.
+Unset values come from the cluster: `streambus cluster settings -c default_<setting>=VALUE`. Some of
+these defaults are also broker settings. `schema_validation`, the throttled replicas and the import
+settings have no such default.
 """
 
 GROUP = """

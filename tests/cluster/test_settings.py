@@ -4,7 +4,8 @@ import asyncio
 
 import pytest
 
-from streambus_broker.config.scoped import GroupSettings
+from streambus_broker.config.scoped import SETTING_LEVELS, GroupSettings
+from streambus_broker.config.topics import FLAG_DEFAULTS, TOPIC_DEFAULTS
 from streambus_broker.controller import commands as c
 from streambus_broker.controller import state_machine
 from streambus_broker.controller.setting_changes import level_of_command
@@ -12,9 +13,10 @@ from streambus_broker.controller.state import ClusterState
 from streambus_broker.coordinators.group.sessions import GroupSessions, MemberSession
 from streambus_broker.errors import RefusedError
 from streambus_client import AsyncConsumer, AsyncProducer, TopicPartition
-from streambus_client.errors import InvalidSettingError
+from streambus_client.errors import InvalidSettingError, UnsupportedByBrokerError
 from streambus_protocol import ErrorCode
 from tests.links.sites import LINK, TOPIC, Site
+from tests.upgrades.releases import two_releases
 
 
 def cluster_state(*commands):
@@ -244,3 +246,49 @@ def test_existing_topics_follow_the_clusters_min_insync_replicas():
             assert await first_value(site) == b"held"
 
     site.run(program, limit_s=600)
+
+
+def test_every_topic_default_is_a_cluster_setting():
+    site = Site(0, brokers=3)
+    chosen = {"flush_ms": "5", "unclean_leader_election": "true", "retention_ms": "9"}
+    changes = {f"default_{key}": value for key, value in chosen.items()}
+
+    async def alter(settings):
+        listed = await site.admin.alter_cluster(settings)
+        assert {f"default_{key}" for key in TOPIC_DEFAULTS} < {each.key for each in listed}
+        await asyncio.sleep(1)
+        return {each.key: each.value for each in listed[:-1] if each.source == "cluster"}
+
+    async def program():
+        async with site.connected():
+            await site.admin.create_topic(TOPIC)
+            before = (await site.admin.describe_topic(TOPIC)).config
+            for invalid in ({"default_flush_messages": 0}, {"default_importing": True}):
+                with pytest.raises(InvalidSettingError):
+                    await alter(changes | invalid)
+            assert await alter({}) == {}
+            assert await alter(changes) == changes
+            assert (await site.admin.describe_topic(TOPIC)).config == {**before, **chosen}
+            await site.admin.alter_broker_settings(None, {"default_flush_ms": 6})
+            assert await alter({}) == changes | {"default_flush_ms": "6"}
+            assert await alter(dict.fromkeys(changes)) == {}
+            assert (await site.admin.describe_topic(TOPIC)).config == before
+
+    site.run(program, limit_s=600)
+
+
+@pytest.mark.parametrize("key", sorted(TOPIC_DEFAULTS.keys() - FLAG_DEFAULTS.keys()))
+def test_a_topic_setting_and_its_default_wait_for_their_level(key):
+    site, level, value = Site(0, brokers=1), SETTING_LEVELS[key], TOPIC_DEFAULTS[key]
+
+    async def program():
+        async with site.connected():
+            before = await site.admin.alter_cluster()
+            with pytest.raises(UnsupportedByBrokerError, match=f"level {level}"):
+                await site.admin.create_topic(TOPIC, config={key: value})
+            with pytest.raises(UnsupportedByBrokerError, match=f"level {level}"):
+                await site.admin.alter_cluster({"default_partitions": 2, f"default_{key}": value})
+            assert await site.admin.alter_cluster({f"default_{key}": None}) == before
+
+    with two_releases(level - 1):
+        site.run(program, limit_s=600)

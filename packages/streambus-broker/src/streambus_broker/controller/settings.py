@@ -1,29 +1,39 @@
 """Cluster-wide settings, which override each broker's own and can change at run time.
 
 If the cluster has no value for a setting, each broker uses its own. Topic defaults then follow the
-rules of `topic_defaults`.
+rules of `topic_defaults`. A topic default without a flag is stored among the settings of all
+brokers (`scoped_settings`), where every release that knows the topic setting reads it.
 """
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 from streambus_broker.config.broker import BrokerConfig
 from streambus_broker.config.features import Feature
+from streambus_broker.config.scoped import (
+    ALL_BROKERS,
+    BROKER,
+    level_of_scoped_key,
+    parse_scoped_setting,
+)
 from streambus_broker.config.table import (
-    check_settings,
+    check_value,
+    format_setting,
     parse_setting,
-    setting,
     settings_of,
     unknown_key_error,
 )
+from streambus_broker.config.topics import TOPIC_DEFAULTS
+from streambus_broker.controller import commands as c
 from streambus_broker.controller.topic_defaults import BUILT_IN, PREFIX, SETTING_NAMES
 from streambus_broker.errors import RefusedError, SettingError
 from streambus_protocol import ClusterSetting, ErrorCode
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
+
+    from streambus_broker.controller.state import ClusterState
 
 REPLICATION_FACTOR_MAX = 3
 """The largest default replication factor: three replicas survive the loss of one."""
@@ -32,41 +42,25 @@ REPLICATION_FACTOR_MAX = 3
 LEVEL = "level"
 """The cluster level, which is shown and raised like a setting; it is not a broker setting."""
 
-
-def _broker_setting(key: str) -> Any:
-    """Declare a cluster setting with the default and range of the matching broker setting."""
-    _, default, spec = settings_of(BrokerConfig)[key]
-    return setting(
-        default, spec.help, minimum=spec.minimum, maximum=spec.maximum,
-        choices=spec.choices, unlimited=spec.unlimited,
-    )  # fmt: skip
+_REPORTED_SETTINGS = (*(PREFIX + key for key in BUILT_IN), "group_retention_ms")
+_WITH_FLAG = (
+    "default_replication_factor", "default_partitions", "replication_throttle_bytes_per_s",
+    "finalize_upgrade_after_ms", *_REPORTED_SETTINGS,
+)  # fmt: skip
+_WITHOUT_FLAG = {PREFIX + key: each for key, each in TOPIC_DEFAULTS.items() if key not in BUILT_IN}
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class ClusterSettings:
-    """The settings of a cluster."""
+def check_cluster_settings(values: Mapping[str, object]) -> None:
+    """Validate the settings that override the brokers' flags.
 
-    default_replication_factor: int = _broker_setting("default_replication_factor")
-    default_partitions: int = _broker_setting("default_partitions")
-    replication_throttle_bytes_per_s: int = _broker_setting("replication_throttle_bytes_per_s")
-    finalize_upgrade_after_ms: int = _broker_setting("finalize_upgrade_after_ms")
-    default_retention_ms: int = _broker_setting("default_retention_ms")
-    default_retention_bytes: int = _broker_setting("default_retention_bytes")
-    default_max_message_bytes: int = _broker_setting("default_max_message_bytes")
-    default_compression: str = _broker_setting("default_compression")
-    default_message_timestamp_type: str = _broker_setting("default_message_timestamp_type")
-    default_min_insync_replicas: int = _broker_setting("default_min_insync_replicas")
-    default_cleanup_policy: str = _broker_setting("default_cleanup_policy")
-    default_delete_retention_ms: int = _broker_setting("default_delete_retention_ms")
-    default_min_compaction_lag_ms: int = _broker_setting("default_min_compaction_lag_ms")
-    default_max_compaction_lag_ms: int = _broker_setting("default_max_compaction_lag_ms")
-    group_retention_ms: int = _broker_setting("group_retention_ms")
-
-    def __post_init__(self) -> None:
-        check_settings(self)
-
-
-_REPORTED_SETTINGS = frozenset({"group_retention_ms", *(PREFIX + key for key in BUILT_IN)})
+    Raises:
+        SettingError: A key or a value is invalid.
+    """
+    for key, value in values.items():
+        if key not in _WITH_FLAG:
+            raise unknown_key_error(key, _WITH_FLAG)
+        kind, _, spec = settings_of(BrokerConfig)[key]
+        check_value(key, value, kind, spec)
 
 
 def check_defaults(values: Mapping[str, Any]) -> None:
@@ -79,27 +73,28 @@ def check_defaults(values: Mapping[str, Any]) -> None:
     """
     if unknown := values.keys() - SETTING_NAMES.keys():
         raise ValueError(f"unknown defaults: {sorted(unknown)}")
-    ClusterSettings(**{SETTING_NAMES[key]: value for key, value in values.items()})
+    check_cluster_settings({SETTING_NAMES[key]: value for key, value in values.items()})
 
 
-def parse_cluster_settings(
-    values: Mapping[str, str | None],
-) -> tuple[tuple[str, int | str | None], ...]:
-    """Parse cluster settings from text into typed values, for `SetClusterSettings`.
+def parse_cluster_settings(texts: Mapping[str, str | None], level: int) -> list[c.Command]:
+    """Turn changes of cluster settings into commands; None resets a setting.
 
     Raises:
         RefusedError: A setting is unknown, or its value is invalid.
     """
-    parsed: list[tuple[str, int | str | None]] = []
+    flags, scoped = {}, {}
     try:
-        for key, value in values.items():
-            if key not in settings_of(ClusterSettings):
-                raise unknown_key_error(key, settings_of(ClusterSettings))
-            typed = None if value is None else parse_setting(ClusterSettings, key, value)
-            parsed.append((key, typed))
+        for key, text in texts.items():
+            if key in _WITH_FLAG:
+                flags[key] = None if text is None else parse_setting(BrokerConfig, key, text)
+            elif key not in _WITHOUT_FLAG:
+                raise unknown_key_error(key, (*_WITH_FLAG, *_WITHOUT_FLAG))
+            elif text is not None or level_of_scoped_key(key) <= level:  # else it was never set
+                scoped[key] = parse_scoped_setting(BROKER, key, text)
     except SettingError as problem:
         raise RefusedError(ErrorCode.INVALID_CONFIG, str(problem)) from problem
-    return tuple(parsed)
+    commands: list[c.Command] = [c.SetClusterSettings(tuple(flags.items()))] if flags else []
+    return [*commands, c.AlterSettings(BROKER, ALL_BROKERS, scoped)] if scoped else commands
 
 
 def level_of_setting(key: str) -> int:
@@ -126,16 +121,20 @@ def effective_value(settings: Mapping[str, int | str], config: BrokerConfig, key
     return int(settings.get(key, getattr(config, key)))
 
 
+def stored_settings(state: ClusterState) -> dict[str, int | str]:
+    """The cluster settings that are set."""
+    scoped = state.scoped_settings.get(BROKER, ALL_BROKERS)
+    return state.settings | {key: scoped[key] for key in _WITHOUT_FLAG if key in scoped}
+
+
 def list_effective_settings(
-    settings: Mapping[str, int | str], config: BrokerConfig, defaults: Mapping[str, int | str]
+    state: ClusterState, config: BrokerConfig, defaults: Mapping[str, int | str]
 ) -> tuple[ClusterSetting, ...]:
     """All cluster settings, each with its value and its source."""
-    decided = {SETTING_NAMES[key]: value for key, value in defaults.items()}
+    stored = stored_settings(state)
+    values = {key: getattr(config, key) for key in _WITH_FLAG} | _WITHOUT_FLAG | stored
+    values |= {SETTING_NAMES[key]: value for key, value in defaults.items()}
     return tuple(
-        ClusterSetting(
-            key,
-            str(decided[key] if key in decided else effective_value(settings, config, key)),
-            "cluster" if key in settings else "broker",
-        )
-        for key in settings_of(ClusterSettings)
+        ClusterSetting(key, format_setting(value), "cluster" if key in stored else "broker")
+        for key, value in values.items()
     )

@@ -17,7 +17,7 @@ from streambus_broker.controller import commands as c
 from streambus_broker.controller.commands import CopyTopic
 from streambus_broker.controller.schemas import schema_from_row, subject_from_row
 from streambus_broker.controller.scoped_settings import check_values
-from streambus_broker.controller.settings import ClusterSettings, check_defaults
+from streambus_broker.controller.settings import check_cluster_settings, check_defaults
 from streambus_broker.controller.topic_defaults import filter_topic_settings
 
 if TYPE_CHECKING:
@@ -30,7 +30,7 @@ def check_command(command: c.Command) -> None:
     """Check the types of a decoded command's fields, and the settings that it carries.
 
     Raises:
-        ValueError, TypeError, ConfigError: The command is malformed.
+        ValueError, TypeError, ConfigError, SettingError: The command is malformed.
     """
     kind: type = type(command)
     for name, hint in _hints(kind).items():
@@ -47,8 +47,7 @@ def check_command(command: c.Command) -> None:
             if not 0 <= command.timeout_ms <= HOUR_MS:
                 raise ValueError(f"a broker timeout of {command.timeout_ms} ms is out of range")
         case c.SetClusterSettings():
-            chosen: dict[str, Any] = {key: new for key, new in command.settings if new is not None}
-            ClusterSettings(**chosen)
+            check_cluster_settings({key: new for key, new in command.settings if new is not None})
         case c.TakeProducerIds() if not 0 <= command.count <= _PRODUCER_IDS_MAX:
             raise ValueError(f"{command.count} producer ids")
 
@@ -68,8 +67,7 @@ def check_changes(changes: MetadataDelta) -> None:
                 hash(subject_from_row(row))  # its parts become keys of indexes
     if (restored := changes.restored) is not None:
         type(restored)().load(restored.encode())
-        settings: dict[str, Any] = restored.settings
-        ClusterSettings(**settings)
+        check_cluster_settings(restored.settings)
         for scope, _, values in restored.scoped_settings.rows():
             check_values(scope, values)
         check_defaults(restored.topic_defaults.decided)

@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from streambus_broker.controller.setting_changes import stored_values
-from streambus_broker.controller.settings import LEVEL
+from streambus_broker.controller.settings import LEVEL, stored_settings
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -68,7 +68,7 @@ def replacement_changed(request: Any, state: ClusterState) -> dict[str, Any] | N
 
 def settings_changed(request: Any, state: ClusterState) -> dict[str, Any] | None:
     """The settings of the cluster that a request sets; None means the broker default."""
-    known: dict[str, Any] = {**state.settings, LEVEL: state.cluster.level}
+    known: dict[str, Any] = {**stored_settings(state), LEVEL: state.cluster.level}
     return {key: known.get(key) for key in request.settings} or None
 
 

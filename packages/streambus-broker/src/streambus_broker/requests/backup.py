@@ -8,7 +8,7 @@ from streambus_broker.backup.coordinator import lag_by_topic
 from streambus_broker.backup.store import check_unambiguous, check_url
 from streambus_broker.controller import state_machine
 from streambus_broker.controller.commands import Restore, SetBackup
-from streambus_broker.controller.settings import ClusterSettings, check_defaults
+from streambus_broker.controller.settings import check_cluster_settings, check_defaults
 from streambus_broker.controller.state import ClusterState
 from streambus_broker.errors import BackupError, RefusedError
 from streambus_protocol import (
@@ -166,7 +166,7 @@ def _check_numbers(state: ClusterState) -> None:
     for each in (*ids, *counters, *limits, *state.revoked.values()):
         if not isinstance(each, int):
             raise ValueError(f"{each!r:.60} is not an integer")
-    ClusterSettings(**state.settings)  # type: ignore[arg-type]  # it checks the types
+    check_cluster_settings(state.settings)
     check_defaults(state.topic_defaults.decided)
     if len(set(ids)) < len(ids) or not max(ids, default=0) < counters[0] < _PARTITION_ID_MAX:
         raise ValueError("partition ids must be unique and below the next free id")

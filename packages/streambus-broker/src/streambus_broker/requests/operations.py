@@ -11,6 +11,7 @@ from streambus_broker.controller import broker_replacement, replication_growth, 
 from streambus_broker.controller import commands as c
 from streambus_broker.controller.acl_checks import check_not_denied
 from streambus_broker.controller.balancer import rebalance
+from streambus_broker.controller.setting_changes import check_level
 from streambus_broker.controller.settings import (
     LEVEL,
     list_effective_settings,
@@ -353,13 +354,15 @@ class OperationsApi:
         node, wanted = self._node, dict(request.settings)
         try:
             level = parse_level(wanted.pop(LEVEL)) if LEVEL in wanted else None
-            if wanted:
-                parsed = parse_cluster_settings(wanted)
-                await self._quorum.propose(c.SetClusterSettings(parsed))
+            commands = parse_cluster_settings(wanted, node.state.cluster.level)
+            for command in commands:  # refuse the request before any part of it is applied
+                check_level(node.state, command)
+            for command in commands:
+                await self._quorum.propose(command)
             if level is not None:
                 await self._quorum.propose(c.SetLevel(level))
         except RefusedError as error:
             return AlterClusterResponse(error.code, error.detail, ())
         present = ClusterSetting(LEVEL, str(node.state.cluster.level), "cluster")
-        listed = list_effective_settings(node.state.settings, node.config, node.settings.defaults)
+        listed = list_effective_settings(node.state, node.config, node.settings.defaults)
         return AlterClusterResponse(0, None, (*listed, present))

@@ -101,11 +101,6 @@ def _replication() -> Rows:
         "auto.leader.rebalance.enable",
         harmless=["true"],
     )
-    yield from not_supported(
-        "set unclean_leader_election on the topics",
-        "unclean.leader.election.enable",
-        harmless=["false"],
-    )
     yield from not_needed(
         REPLICATION,
         """replica.socket.timeout.ms replica.socket.receive.buffer.bytes

@@ -60,6 +60,12 @@ SERVER_TARGETS = {
     "default_min_insync_replicas": REPLICA_COUNT,
     "default_retention_ms": Target(int, 0, INT64_MAX, unlimited=True, default=7 * DAY_MS),
 }
+_FILE_DEFAULTS = (
+    "retention_ms", "retention_bytes", "max_message_bytes", "compression", "message_timestamp_type",
+    "min_insync_replicas", "cleanup_policy", "delete_retention_ms", "min_compaction_lag_ms",
+    "max_compaction_lag_ms",
+)  # fmt: skip
+"""The topic settings whose default a broker's file can hold. New settings are never among them."""
 
 PER_LISTENER = "settings apply to listen and kafka_listen alike, not to one listener"
 UNSUPPORTED_PREFIXES = {
@@ -123,11 +129,6 @@ def _topics() -> Rows:
     yield from maps_to("log.retention.hours", retention, hours, "hours into ms", rank=2)
     yield from maps_to("log.retention.check.interval.ms", "retention_check_ms", integer)
     yield from not_supported(
-        "set decompressed_bytes_max on the topics",
-        "max.decompressed.message.bytes",
-        harmless=[TOPIC_DEFINITIONS["max.decompressed.message.bytes"].default],
-    )
-    yield from not_supported(
         "topics can always be deleted; restrict deletion with `streambus grant`",
         "delete.topic.enable",
         harmless=["true"],
@@ -158,7 +159,10 @@ def _identity() -> Rows:
 def _defaults_of_resources() -> Rows:
     """Rules for the defaults of topics and groups; a rule that is written out overrides these."""
     for each in TOPIC_DEFINITIONS.values():
-        if each.synonym:
+        if each.native and each.native not in _FILE_DEFAULTS:
+            remedy = f"run `streambus cluster settings -c default_{each.native}=VALUE` instead"
+            yield from not_supported(remedy, each.synonym, [each.default.lower()])
+        elif each.synonym:
             yield from definition_rows(each, each.synonym, "default_")
     for each in DEFINITIONS["group"].values():
         yield from not_supported(f"set {each.name} on the groups", each.synonym, [each.default])

@@ -76,11 +76,11 @@ def native_value(definition: Definition, value: str) -> Value:
 def definition_rows(definition: Definition, key: str, prefix: str = "") -> Rows:
     """The rule for a topic setting, or for the broker's ``key`` that holds its default."""
     name = definition.name
-    if reason := _explanation(_NOT_NEEDED, name):
-        return not_needed(reason, key)
-    if definition.native:
+    if definition.native and not name.endswith(".throttled.replicas"):
         convert = partial(native_value, definition)
         return maps_to(key, prefix + definition.native, convert, _NOTES.get(name, ""))
+    if reason := _explanation(_NOT_NEEDED, name):
+        return not_needed(reason, key)
     reason = _explanation(_ONLY_DEFAULT, name) or "StreamBus has no equivalent"
     return not_supported(reason, key, harmless=[definition.default.lower()])
 
