@@ -18,6 +18,7 @@ from streambus_broker.kubernetes.values import (
 )
 from streambus_broker.kubernetes.yaml_writer import write
 from tools import ROOT
+from tools.version_numbers import semver
 
 FOLDER = ROOT / "deploy" / "kubernetes"
 HEAD = "# Written by `python -m tools.chart_files`; do not edit by hand.\n"
@@ -25,7 +26,7 @@ CHART = f"""{HEAD}apiVersion: v2
 name: streambus
 description: A cluster of StreamBus brokers.
 type: application
-version: {__version__}
+version: {semver(__version__)}
 appVersion: "{__version__}"
 kubeVersion: ">=1.29.0-0"
 """

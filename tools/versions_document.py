@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+
 from streambus_broker import __version__
 from streambus_broker.config.features import Feature
 from streambus_broker.config.scoped import SETTING_LEVELS
@@ -16,6 +18,7 @@ from streambus_storage._wal.format import WAL_VERSION
 from tools import ROOT
 
 DOCUMENT = ROOT / "docs/reference/versions.md"
+RELEASES = ROOT / "tests/releases/releases.json"
 
 INTRODUCTION = """# Versions
 
@@ -24,10 +27,29 @@ Generated from the code; do not edit by hand. See also [Upgrading](../operations
 ## Compatible releases
 
 The cluster version, or *level*, determines which commands and formats brokers use. A broker can
-join only if its release supports that level.
+join only if its release supports that level. A rollback is therefore possible until the upgrade is
+finalized, except to 0.1.0. **Skip 0.2.0**: it deletes the records of a single broker of 0.1.0.
 
-| release | levels | joins clusters at level | can roll back to a release with level |
-|---|---|---|---|
+| release | date | levels | commit | fingerprint |
+|---|---|---|---|---|
+"""
+
+IDENTIFICATION = """
+From 0.8.0 on, `git log --diff-filter=A -- tests/releases/VERSION` shows a release's commit.
+Later releases keep every public name; [these names](../../tests/releases/new_names.txt) are not
+released yet, or internal.
+
+## Identify an installation
+
+`streambus --version` shows [version and commit](../install.md#version-and-commit). Releases up to
+0.7.0 were numbered afterwards, and all report 0.1.0. For those, compute the fingerprint with the
+broker's Python. A result that is not in the table means another commit, or changed files.
+
+```sh
+/opt/streambus/bin/python -c "import hashlib, pathlib, streambus_broker
+files = pathlib.Path(streambus_broker.__file__).parent.rglob('*.py')
+print(hashlib.sha256(b''.join(sorted(f.read_bytes() for f in files))).hexdigest()[:6])"
+```
 """
 
 FORMATS = (
@@ -42,10 +64,17 @@ FORMATS = (
 )
 
 
-def _release() -> str:
-    low, high = commands.LEVEL_MIN, commands.LEVEL_MAX
-    back = "until the upgrade is final: " + ", ".join(map(str, range(low, high)))
-    return f"| {__version__} | {low} to {high} | {low} to {high} | {back} |"
+def _releases() -> str:
+    releases = json.loads(RELEASES.read_text(encoding="utf-8"))
+    if releases[0]["version"] != __version__:
+        levels = [commands.LEVEL_MIN, commands.LEVEL_MAX]
+        releases.insert(0, {"version": __version__, "date": "unreleased", "levels": levels})
+    rows = []
+    for each in releases:
+        cells = [each["version"], each["date"], " to ".join(map(str, each["levels"])) or "none"]
+        cells += [each.get("commit", ""), each.get("fingerprint", "")]
+        rows.append(f"| {' | '.join(cells)} |")
+    return "\n".join(rows)
 
 
 def _levels() -> list[str]:
@@ -60,7 +89,7 @@ def _levels() -> list[str]:
 
 def render() -> str:
     """The whole document."""
-    lines = [INTRODUCTION + _release(), "\n## Levels\n", *_levels()]
+    lines = [INTRODUCTION + _releases(), IDENTIFICATION, "## Levels\n", *_levels()]
     lines += ["\n## Formats on disk\n", "| format | version |", "|---|---|"]
     lines += [f"| {name} | {version} |" for name, version in FORMATS]
     lines += [

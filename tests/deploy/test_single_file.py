@@ -45,7 +45,8 @@ def test_a_broker_serves_out_of_one_file(packed: Path, tmp_path: Path) -> None:
     cache = tmp_path / "cache"
     with ThreadPoolExecutor(3) as pool:  # the first start of several at once unpacks it once
         done = list(pool.map(lambda _: run(packed, cache, "--version"), range(3)))
-    assert [each.stdout for each in done] == ["streambus 0.1.0\n"] * 3, done[0].stderr
+    of_clone = subprocess.check_output([sys.executable, "-m", "streambus_client", "--version"])
+    assert [each.stdout for each in done] == [of_clone.decode()] * 3, done[0].stderr
     assert len(list(cache.iterdir())) == 1
     command = [sys.executable, "-S", str(packed), "serve", "--data-dir", str(tmp_path / "data")]
     with subprocess.Popen(

@@ -15,6 +15,8 @@ from tests.repository.test_distributions import UV, run
 FOLDER = Path(__file__).parent
 SAMPLES, EXPECTED = "samples.tar.xz", "expected.json"
 RELEASES = sorted(each.parent.name for each in FOLDER.glob(f"*/{SAMPLES}"))
+_NEWEST = json.loads((FOLDER / "releases.json").read_text())[0]
+LATEST = _NEWEST.get("commit", _NEWEST["version"])
 
 
 def expected_of(release):

@@ -24,10 +24,16 @@ _STARS = {"VAR_POSITIONAL": "*", "VAR_KEYWORD": "**"}
 _NOT_MEMBERS = {"__init__", "__post_init__", "__slots__", "__del__", "__repr__", "__str__"}
 
 
-def record(python: Path, source: Path, folder: Path) -> None:
-    """Write ``folder/surface.json`` for the release installed in ``python`` from ``source``."""
+def snapshots():
+    """Release → its stored surface."""
+    files = PROBE.parent.glob(f"*/{FILE_NAME}")
+    return {file.parent.name: json.loads(file.read_text()) for file in files}
+
+
+def write(surface, folder):
+    """Write ``folder/surface.json``, with one line for each name."""
     sections = []
-    for section, names in observe(python, source).items():
+    for section, names in surface.items():
         lines = [f'"{name}":{json.dumps(x, separators=(",", ":"))}' for name, x in names.items()]
         sections.append(f'"{section}":{{\n' + ",\n".join(lines) + "\n}")
     folder.mkdir(parents=True, exist_ok=True)

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from tests.repository.conftest import DISTRIBUTIONS, ROOT
+from tools.version_numbers import current, sibling_range
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -136,7 +137,7 @@ def test_members_depend_on_each_other_by_ranges(name: str) -> None:
     project = tomllib.loads((ROOT / "packages" / name / "pyproject.toml").read_text())["project"]
     for requirement in project["dependencies"]:
         if requirement.startswith("streambus-"):
-            assert re.fullmatch(r"streambus-\w+(\[\w+\])?>=0\.1,<0\.2", requirement), requirement
+            assert requirement.endswith(sibling_range(current()))
 
 
 @pytest.mark.parametrize("name", LEAVES)
@@ -153,6 +154,6 @@ def test_standalone_library_runs_its_readme(
     run(*UV, "pip", "install", "--quiet", "--python", python, wheel, cwd=tmp_path)
     installed = run(*UV, "pip", "list", "--format=freeze", "--python", python, cwd=tmp_path)
     ours = [line for line in installed.splitlines() if line.startswith("streambus")]
-    assert ours == [f"{name}==0.1.0"], "a leaf stands alone"
+    assert ours == [f"{name}=={current()}"], "a leaf stands alone"
     (work / "example.py").write_text("\n".join(examples), encoding="utf-8")
     run(python, "-W", "error", "example.py", cwd=work)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import argparse
 import asyncio
 import logging
 import time
@@ -11,6 +12,7 @@ from typing import Any
 
 import kopf
 
+from streambus_broker._version import BUILD
 from streambus_operator import passes
 from streambus_operator.api import Kubernetes
 from streambus_operator.resources import (
@@ -95,6 +97,9 @@ class Handlers:
 
 def main() -> None:
     """Run the operator in its own namespace, until SIGTERM."""
+    parser = argparse.ArgumentParser(prog="streambus-operator", description=main.__doc__)
+    parser.add_argument("--version", action="version", version=f"%(prog)s {BUILD}")
+    parser.parse_known_args()
     kopf.configure(log_prefix=True)
     # Otherwise every timer tick and every request would be logged.
     logging.getLogger("kopf.objects").addFilter(lambda line: "succeeded" not in str(line.msg))

@@ -245,6 +245,7 @@ class BrokerHealth:
         circuit: this client's circuit breaker for it: ``closed`` (requests are sent), ``open`` (it
             kept failing, and is skipped briefly) or ``half_open`` (one request is tried).
         release: the version that it runs; empty if not reported.
+        commit: the commit of its build, with ``-modified`` after local changes; empty if unknown.
     """
 
     node_id: int
@@ -254,6 +255,7 @@ class BrokerHealth:
     components: tuple[ComponentStatus, ...]
     circuit: CircuitState = "closed"
     release: str = ""
+    commit: str = ""
 
 
 CircuitState: TypeAlias = Literal["closed", "open", "half_open"]

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import typer
 
+from streambus_migrate._version import COMMIT, __version__
 from streambus_migrate.commands import acls, config, copy, cutover, schemas
 
 app = typer.Typer(
@@ -34,6 +35,18 @@ for command in (
     acls.users,
 ):
     app.command()(command)
+
+
+def _print_version(wanted: bool) -> None:
+    if wanted:
+        typer.echo(f"streambus-migrate {__version__} (commit {COMMIT or 'unknown'})")
+        raise typer.Exit
+
+
+@app.callback()
+def _options(
+    _: bool = typer.Option(False, "--version", callback=_print_version, help="Show the version."),
+) -> None: ...
 
 
 def main() -> None:

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING
 
 from streambus_storage._api.tree import LSMTree
 from streambus_storage._maintenance.repair import repair
+from streambus_storage._version import __version__
 from streambus_storage.errors import CorruptionError, NotATreeError, StorageError
 
 if TYPE_CHECKING:
@@ -38,6 +39,7 @@ class _Parser(argparse.ArgumentParser):
 def build_parser(program: str = STANDALONE_PROGRAM) -> argparse.ArgumentParser:
     """Build the argument parser; ``program`` is the command name shown in the help."""
     parser = _Parser(prog=program, description="Inspect a tree without modifying it, or repair it.")
+    parser.add_argument("--version", action="version", version=f"streambus-storage {__version__}")
     actions = parser.add_subparsers(
         title="Commands", metavar="COMMAND", dest="action", required=True
     )

@@ -15,6 +15,7 @@ import sys
 from typing import TYPE_CHECKING, TextIO
 
 from streambus_broker._compat import RENAMED_SETTINGS
+from streambus_broker._version import BUILD
 from streambus_broker.commands.allocator import share_one_arena
 from streambus_broker.commands.collector import CHECK_S, FullCollections, tune_collector
 from streambus_broker.commands.flags import FlagParser
@@ -160,6 +161,7 @@ def _parser() -> FlagParser:
         "then from flags; later sources take precedence. JSON log lines go to stderr.",
     )
     parser.options.add_argument("--config", metavar="FILE", help="TOML file with settings")
+    parser.options.add_argument("--version", action="version", version=f"streambus-broker {BUILD}")
     settings = settings_of(BrokerConfig)
     for former, key in RENAMED_SETTINGS.items():
         kind, default, spec = settings[key]

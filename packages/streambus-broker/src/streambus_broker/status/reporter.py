@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import cache
 from typing import TYPE_CHECKING, Any
 
-from streambus_broker._version import __version__
+from streambus_broker._version import COMMIT, __version__
 from streambus_broker.controller.describe import placement_key
 from streambus_broker.controller.election import min_in_sync_of
 from streambus_broker.controller.topic_defaults import SETTING_NAMES
@@ -75,7 +75,8 @@ class StatusReporter:
         """The response to HEALTH."""
         live, ready, uptime_ms, components = self._health()
         parts = tuple(ComponentHealth(*each) for each in components)
-        return HealthResponse(self._node.config.node_id, live, ready, uptime_ms, parts, __version__)
+        release = f"{__version__}+{COMMIT}" if COMMIT else __version__
+        return HealthResponse(self._node.config.node_id, live, ready, uptime_ms, parts, release)
 
     def report(
         self, request: BrokerStatusRequest

@@ -273,6 +273,7 @@ def broker_health(session: Session, deadline: float) -> Operation[list[BrokerHea
             lost = ComponentStatus("connection", "failed", str(error))
             healths.append(BrokerHealth(broker.node_id, False, False, 0, (lost,), circuit))
             continue
+        release, _, commit = response.release.partition("+")
         healths.append(
             BrokerHealth(
                 node_id=response.broker_id,
@@ -284,7 +285,8 @@ def broker_health(session: Session, deadline: float) -> Operation[list[BrokerHea
                     for part in response.components
                 ),
                 circuit=circuit,
-                release=response.release,
+                release=release,
+                commit=commit,
             )
         )
     return healths

@@ -162,9 +162,15 @@ def _print_help() -> int:
 
 
 def _print_version() -> int:
-    from streambus_client._version import __version__
+    from streambus_client import _version
 
-    sys.stdout.write(f"streambus {__version__}\n")
+    if not (commit := _version.COMMIT):
+        from pathlib import Path
+
+        from streambus_client._checkout import commit_of
+
+        commit = commit_of(Path(_version.__file__)) or "unknown"
+    sys.stdout.write(f"streambus {_version.__version__} (commit {commit})\n")
     return 0
 
 

@@ -309,8 +309,9 @@ def _failures(
 def _components(facts: ClusterFacts, statuses: _Statuses) -> Iterator[BrokerHealth]:
     for node, (health, *_) in statuses.items():
         parts = tuple(ComponentStatus(e.name, e.status, e.reason or "") for e in health.components)
+        release, _, commit = health.release.partition("+")
         yield BrokerHealth(
-            node, health.live, health.ready, health.uptime_ms, parts, release=health.release
+            node, health.live, health.ready, health.uptime_ms, parts, release=release, commit=commit
         )
     for member in facts.layout.members:
         if member.broker_id not in statuses and member.state != "fenced":

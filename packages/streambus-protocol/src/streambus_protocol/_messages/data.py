@@ -397,7 +397,7 @@ class ComponentHealth(NamedTuple):
 
 
 class HealthResponse(NamedTuple):
-    """The health of each of a broker's components; ``release`` is the broker's version."""
+    """The health of each of a broker's components; ``release`` is ``VERSION[+COMMIT]``."""
 
     broker_id: Int32
     live: bool

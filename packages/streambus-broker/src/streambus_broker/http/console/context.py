@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 import jinja2
 
+from streambus_broker._version import BUILD
 from streambus_broker.http.console import formatting
 from streambus_broker.http.console.page_request import PageRequest
 from streambus_broker.http.console.render import escape_controls
@@ -60,6 +61,7 @@ class Console:
         self.templates.filters["escape_controls"] = escape_controls
         self.templates.globals["counted"] = formatting.counted
         self.templates.globals["format_names"] = formatting.FORMAT_NAMES
+        self.templates.globals["build"] = BUILD
         self.templates.globals["file"] = self._file
 
     def page_request(self, request: Request) -> PageRequest:

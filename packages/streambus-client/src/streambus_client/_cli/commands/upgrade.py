@@ -151,7 +151,9 @@ def upgrade(
     """
     with open_admin(brokers, timeout_s) as admin:
         cluster = admin.describe_cluster()
-        releases = {each.node_id: each.release for each in admin.health()}
+        healths = admin.health()
+        releases = {each.node_id: each.release for each in healths}
+        commits = {each.node_id: each.commit for each in healths}
         target = min((each.level_max for each in cluster.members), default=-1)
         if finalize and target > cluster.level > 0:
             confirm(
@@ -166,6 +168,7 @@ def upgrade(
             "node": each.node_id, "address": f"{each.host}:{each.port}", "state": each.state,
             "release": releases.get(each.node_id) or None,
             "levels": f"{each.level_min} to {each.level_max}" if each.level_max > 0 else None,
+            "commit": commits.get(each.node_id) or None,
         }
         for each in cluster.members
     ]  # fmt: skip
