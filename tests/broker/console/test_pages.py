@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from streambus_broker._version import BUILD
 from streambus_broker.http.console.positions import PageCursor, encode_cursor
 from tests.broker.console.conftest import HOSTILE, LONG_NAME, ConsoleClient, Page
 
@@ -202,3 +203,8 @@ def test_history_is_served_as_columns(site: ConsoleClient, shop: EmbeddedBroker)
         times, *columns = json.load(answer)
     assert len(columns) == 4
     assert all(len(column) == len(times) for column in columns)
+
+
+def test_the_footer_and_a_brokers_page_show_the_build(site: ConsoleClient) -> None:
+    assert f"StreamBus {BUILD}" in site.get("").source
+    assert f"version {BUILD}" in site.get("broker", id=1).source
