@@ -35,6 +35,7 @@ from tests.support.classic_groups import connect
 from tests.support.kafka_client import KafkaClient
 from tests.support.waiting import wait_until
 from tests.transactions.test_kafka_epochs import Writer
+from tests.upgrades.releases import two_releases
 
 BATCH = kafka.encode_record_batch([b"v"], base_timestamp_ms=-1)
 
@@ -74,6 +75,14 @@ def test_an_operator_aborts_a_transaction(client):
     assert client.fetch(writer.name).last_stable_offset == 2
     assert writer.end(1, commit=True)[0] == Code.INVALID_TXN_STATE
     assert writer.committed() == []
+
+
+@pytest.mark.parametrize(("level", "code"), [(5, Code.UNSUPPORTED_VERSION), (6, 0)])
+def test_an_abort_needs_a_coordinator_of_level_6_whatever_the_newest_level(level, code):
+    with two_releases(level), EmbeddedBroker(kafka=True) as broker, connect(broker) as client:
+        writer = Writer(client, "aborted")
+        assert writer.send(b"hangs", 0) == 0
+        assert abort(writer, 0) == code
 
 
 @pytest.mark.parametrize("other", ["partition", "offsets"])
