@@ -37,12 +37,13 @@ LATER = {
 }
 PROGRAM = """
 import asyncio, sys
+unavoidable = set(sys.modules)  # in Python 3.15, asyncio imports pathlib
 from streambus_broker import Broker, BrokerConfig
 
 async def main():
     config = BrokerConfig(data_dir=sys.argv[1], listen="127.0.0.1:0", http="127.0.0.1:0")
     async with Broker(config) as broker:
-        print(*sys.modules)
+        print(*set(sys.modules) - unavoidable)
 
 asyncio.run(main())
 """

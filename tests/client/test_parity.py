@@ -81,7 +81,7 @@ def test_every_argument_of_a_client_is_described() -> None:
     for pair in PAIRS[:4]:
         for kind in pair:
             for name in inspect.signature(kind).parameters:
-                assert f"        {name}: " in (kind.__doc__ or ""), f"{kind.__name__}: {name}"
+                assert f"\n    {name}: " in inspect.getdoc(kind), f"{kind.__name__}: {name}"
 
 
 @pytest.mark.parametrize("name", blocking_clients.NAMES)

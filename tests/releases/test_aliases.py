@@ -91,7 +91,6 @@ def test_protocol_names():
     assert (fetched.high_watermark, fetched.batches) == (5, b"batches")
 
 
-@pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
 def test_abandon_in_child_leaves_the_parents_tree_open(tmp_path):
     with LSMTree.open(tmp_path) as tree:
         child = os.fork()

@@ -42,6 +42,7 @@ def test_state_changes_only_on_the_event_loop() -> None:
             time.sleep(0.001)
         assert (machine.state.index, machine.state.settings) == (3, {})
         await reading
+        await asyncio.sleep(0)  # a future that is done already does not yield to the loop
         assert (machine.state.index, machine.state.settings) == (7, {"default_partitions": 4})
         assert threads == [threading.current_thread()]
 

@@ -39,5 +39,6 @@ class RotatingLog(io.TextIOBase):
 
     def close(self) -> None:
         """Close the file."""
-        self._handler.close()
+        if hasattr(self, "_handler"):  # the finalizer also closes a log that failed to open
+            self._handler.close()
         super().close()
