@@ -6,7 +6,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Unpack, overload
 
 from streambus_client._aio._decoding import AsyncDecodedBatches
-from streambus_client._aio._member import AsyncMemberClient
+from streambus_client._aio._member_shell import AsyncMemberShell
 from streambus_client._arguments import (
     INT_64_MAX,
     topic_name,
@@ -15,7 +15,6 @@ from streambus_client._arguments import (
     validate_partition,
     validate_timeout,
 )
-from streambus_client._compat import AsyncConsumerAliases
 from streambus_client._consumer.core import time_query
 from streambus_client._group.options import GroupOptions, RunOptions, dead_letter_topic
 from streambus_client._options import ClientOptions, ConsumerOptions, Isolation, OutOfRange, Start
@@ -27,6 +26,7 @@ if TYPE_CHECKING:
     from contextlib import AbstractAsyncContextManager
     from random import Random
 
+    from streambus_client._aio._primitives import IS_ASYNC
     from streambus_client._aio._producer_io import AsyncSendingClient
     from streambus_client._aio._transactions import AsyncDeadLetterProducer, AsyncTransaction
     from streambus_client._consumer.bounded_read import Until
@@ -50,7 +50,7 @@ if TYPE_CHECKING:
     )
 
 
-class AsyncConsumer(AsyncMemberClient, AsyncConsumerAliases, KeyValueGeneric[K, V]):
+class AsyncConsumer(AsyncMemberShell, KeyValueGeneric[K, V]):
     """Reads records from topics. For one task at a time.
 
     Each partition's records are delivered in offset order, and partitions are served in rotation.
@@ -301,8 +301,12 @@ class AsyncConsumer(AsyncMemberClient, AsyncConsumerAliases, KeyValueGeneric[K, 
         return await self._poll(records_max, timeout)  # type: ignore[return-value]  # bytes
 
     if TYPE_CHECKING:
+        if IS_ASYNC:
 
-        async def __anext__(self) -> Record[K, V]: ...
+            async def __anext__(self) -> Record[K, V]: ...
+        else:
+
+            def __aiter__(self) -> AsyncIterator[Record[K, V]]: ...
 
     def batches(
         self, timeout: float | None = None, *, until: Until | None = None

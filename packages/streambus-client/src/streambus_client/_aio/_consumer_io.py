@@ -7,30 +7,32 @@ from typing import TYPE_CHECKING, Self
 
 import anyio
 
-from streambus_client._aio._decoding import AsyncDecodingClient
 from streambus_client._aio._pool import AsyncConnectionPool
+from streambus_client._aio._positions import AsyncPositionClient
 from streambus_client._aio._signal import Signal
-from streambus_client._arguments import validate_partitions
-from streambus_client._consumer.core import ConsumerCore, all_offsets
 from streambus_client._network.connection import ResponseTimeout
 from streambus_client._network.operations import LeaderCheckSchedule
-from streambus_client._types import TopicPartition
 from streambus_client.errors import (
-    BrokerUnreachableError,
     ClientError,
     ConnectionLostError,
     RequestTimedOutError,
 )
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
+    from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 
     from streambus_client._aio._connection import AsyncConnection, ResponseFuture
     from streambus_client._aio._tasks import Job
     from streambus_client._consumer.fetcher import FetchCall
-    from streambus_client._options import ClientOptions, ConsumerOptions, Start
     from streambus_client._types import Record, RecordColumns
     from streambus_protocol import FetchResponse
+
+
+_YIELD_INTERVAL_S, _YIELD_SLEEP_S = 0.1, 0.001
+"""How often, and for how long, the consumer sleeps to let the heartbeat task run.
+
+This matters if the application never yields to the event loop.
+"""
 
 
 class InFlightFetch:
@@ -53,60 +55,22 @@ class InFlightFetch:
         self.idle_timeout = idle_timeout
 
 
-class AsyncFetchingClient(AsyncDecodingClient):
-    """Sends fetch requests when the application polls, and receives responses in the background.
+class AsyncFetchingClient(AsyncPositionClient):
+    """Sends fetch requests when the program polls, and receives responses in the background."""
 
-    Args:
-        client_options: the options that all clients have.
-        options: the consumer's options.
-        topics: the initial subscription, if any.
-    """
-
-    def __init__(
-        self,
-        client_options: ClientOptions,
-        options: ConsumerOptions,
-        topics: str | Sequence[str] | None,
-    ) -> None:
-        self._options = options
-        super().__init__(client_options)
-        self._unreachable: BrokerUnreachableError | None = None
-        self._core = ConsumerCore(self._session, options)
+    def _init_process_state(self) -> None:
+        super()._init_process_state()
         self._fetch_pool = AsyncConnectionPool(self._session, self._tasks)
         self._in_flight: dict[int, InFlightFetch] = {}
         self._connecting: dict[int, Job] = {}  # connection attempts in progress, by node id
         self._arrived = Signal()
-        if topics is not None:
-            self._core.subscribe(topics)
+        self._yield_at = 0.0
+        self._in_call = False  # only a blocking call leaves its clean-up to the next call
 
     async def _close_resources(self) -> None:
         await super()._close_resources()
         await self._fetch_pool.close()
         self._arrived.notify()
-
-    # --- What to read -----------------------------------------------------------------------------
-
-    async def _seek(self, topic: str, partition: int, to: Start) -> None:
-        await self._ensure_assignment(topic, partition)
-        self._core.seek(topic, partition, to)
-
-    async def _positions(self) -> dict[TopicPartition, int]:
-        await self._update_positions(self._deadline())
-        self._core.fetcher.raise_failure()
-        self._raise_unreachable()
-        return self._core.fetcher.positions()
-
-    async def _set_paused(self, partitions: Sequence[object], *, paused: bool) -> None:
-        validated = validate_partitions(partitions)
-        for where in validated:
-            await self._ensure_assignment(*where)
-        self._core.set_paused(validated, paused=paused)
-
-    async def _offsets(self, query: int) -> dict[TopicPartition, int]:
-        deadline = self._deadline()
-        assigned = list(self._core.fetcher.readers)
-        operation = all_offsets(self._session, self._core.topics, assigned, query, deadline)
-        return await self._run(operation)
 
     # --- Records ----------------------------------------------------------------------------------
 
@@ -138,11 +102,10 @@ class AsyncFetchingClient(AsyncDecodingClient):
             self._in_flight.clear()
             self._core.fetcher.recover()
 
-    def _batches(self, timeout: float | None) -> AsyncIterator[RecordColumns]:
-        return AsyncBatches(partial(self._next_columns, timeout))
-
-    def _on_loop_end(self) -> None:
-        self._core.stopped = False
+    def _iterate(
+        self, next_batch: Callable[[], Awaitable[RecordColumns | None]]
+    ) -> AsyncIterator[RecordColumns]:
+        return AsyncBatches(next_batch)
 
     async def _next_record(self) -> Record | None:
         """Wait for the next record, and return it; None after ``stop``."""
@@ -186,6 +149,14 @@ class AsyncFetchingClient(AsyncDecodingClient):
 
     # --- Waiting ----------------------------------------------------------------------------------
 
+    async def _maybe_yield(self) -> float:
+        """Yield to the event loop periodically; return the time of the next yield."""
+        now = self._session.clock()
+        if now >= self._yield_at:
+            self._yield_at = now + _YIELD_INTERVAL_S
+            await anyio.sleep(_YIELD_SLEEP_S)
+        return self._yield_at
+
     async def _send_prefetch(self) -> None:
         """Prefetch the next records while the application processes the current records."""
         if self._options.prefetch_bytes_max:
@@ -197,7 +168,7 @@ class AsyncFetchingClient(AsyncDecodingClient):
         deadline = self._session.clock() + timeout_s
         while True:
             self._check_open()
-            await self._fetch_once(deadline, fetcher.has_records)
+            await self._fetch_once(deadline)
             if fetcher.has_records():
                 return True
             if stoppable and self._core.stopped:
@@ -207,7 +178,9 @@ class AsyncFetchingClient(AsyncDecodingClient):
                 self._raise_unreachable()
                 return False
 
-    async def _fetch_once(self, deadline: float, has_work: Callable[[], bool]) -> None:
+    async def _fetch_once(
+        self, deadline: float, has_work: Callable[[], bool] | None = None
+    ) -> None:
         """Send the fetches that are due, and wait for any response unless the caller has work."""
         fetcher = self._core.fetcher
         fetcher.raise_failure()
@@ -220,16 +193,11 @@ class AsyncFetchingClient(AsyncDecodingClient):
         left_s = deadline - self._session.clock()
         if left_s <= 0:
             await anyio.lowlevel.checkpoint()
-        elif has_work():
+        elif (has_work or fetcher.has_records)():
             return
         elif not any(fetch.reply.done for fetch in self._in_flight.values()):
             await self._arrived.wait(self._wait_limit_s(left_s))
         self._collect_responses()
-
-    def _raise_unreachable(self) -> None:
-        """Raise if no broker was ever reached; later outages are retried."""
-        if self._unreachable is not None:
-            raise self._unreachable
 
     def _wait_limit_s(self, left_s: float) -> float:
         """Return the timeout for the next wait, shortened if other work is due earlier."""
@@ -243,26 +211,6 @@ class AsyncFetchingClient(AsyncDecodingClient):
             for each in self._in_flight.values()
         )
         return max(min(wait_s, first - now), 0.001)
-
-    async def _update_positions(self, deadline: float) -> None:
-        now = self._session.clock()
-        if not self._core.needs_update(now):
-            return
-        bounded = min(max(deadline, now + 0.2), now + self._session.options.request_timeout_s)
-        await self._run_shared("positions", partial(self._update_positions_until, bounded))
-
-    async def _update_positions_until(self, deadline: float) -> None:
-        try:
-            await self._run(self._core.update_positions(deadline))
-        except BrokerUnreachableError as error:
-            self._unreachable = error
-        else:
-            self._unreachable = None
-
-    async def _ensure_assignment(self, topic: str, partition: int) -> None:
-        """Resolve the assignment if necessary, so that a seek can directly follow ``subscribe``."""
-        if TopicPartition(topic, partition) not in self._core.fetcher.readers:
-            await self._update_positions(self._deadline())
 
     async def _send_fetches(self) -> None:
         """Send every request that should be in flight."""

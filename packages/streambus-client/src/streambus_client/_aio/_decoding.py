@@ -13,6 +13,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Self
 
 from streambus_client._aio._driver import AsyncClient
+from streambus_client._aio._primitives import IS_ASYNC
 from streambus_client._typed.reader import TypedReader
 from streambus_client._types import columns_of
 from streambus_client.errors import DecodeError
@@ -101,6 +102,12 @@ class AsyncDecodedBatches:
     def __init__(self, client: AsyncDecodingClient, batches: AsyncIterator[RecordColumns]) -> None:
         self._client = client
         self._batches = batches
+
+    if not IS_ASYNC:
+
+        def close(self) -> None:
+            """End the iteration, as a generator's ``close`` does."""
+            self._batches = iter(())
 
     def __aiter__(self) -> Self:
         self._client._on_loop_start()

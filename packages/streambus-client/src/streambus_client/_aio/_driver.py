@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import logging
 import os
+import threading
 import warnings
 from functools import partial
 from typing import TYPE_CHECKING, Any, NoReturn, Self, TypeVar
@@ -50,6 +51,7 @@ class AsyncRunner:
         tasks: the client's background tasks.
 
     Attributes:
+        tasks: the client's background tasks.
         closed: whether the client is closed.
         home: the event loop in which the client was first used; None until then.
         pid: the process id in which the client was first used; None until then.
@@ -64,7 +66,7 @@ class AsyncRunner:
         self._name = name
         self._session = session
         self._pool = pool
-        self._tasks = tasks
+        self.tasks = tasks
 
     def check_open(self) -> None:
         """Bind to the loop on first use; reject calls if closed or from another loop or process."""
@@ -117,7 +119,7 @@ class AsyncRunner:
                     failure = error
                 else:
                     if knows_few_brokers(self._session) and not self.closed:
-                        self._tasks.ensure_running("discovery", self._discover)
+                        self.tasks.ensure_running("discovery", self._discover)
             elif isinstance(effect, Parallel):
                 reply = await self._run_all(effect.operations, pool)
             else:
@@ -161,7 +163,13 @@ class AsyncClient:
     """
 
     def __init__(self, options: ClientOptions) -> None:
-        self._session = Session(options, _time_before_first_use, _log.warning)
+        self._client_options = options
+        self._init_process_state()
+
+    def _init_process_state(self) -> None:
+        """Create the state that a blocking client creates again after a fork."""
+        self._lock = threading.RLock()  # for code shared with threads; never held across an await
+        self._session = Session(self._client_options, _time_before_first_use, _log.warning)
         self._tasks = BackgroundTasks()
         self._pool = AsyncConnectionPool(self._session, self._tasks)
         self._runner = AsyncRunner(type(self).__name__, self._session, self._pool, self._tasks)

@@ -1,11 +1,10 @@
-"""Lightweight awaitable futures for records submitted to the async producer."""
+"""Lightweight futures for records submitted to the async producer."""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-import anyio
-
+from streambus_client._aio._primitives import IS_ASYNC
 from streambus_client._arguments import check_function, validate_timeout
 from streambus_client._callbacks import run_callbacks
 from streambus_client._producer.outcome import Submitted, ranges_of
@@ -26,8 +25,10 @@ class AsyncSendFuture(Submitted):
 
     __slots__ = ()
 
-    def __await__(self) -> Generator[object, object, RecordMetadata]:
-        return self.result().__await__()
+    if IS_ASYNC:
+
+        def __await__(self) -> Generator[object, object, RecordMetadata]:
+            return self.result().__await__()
 
     async def result(self, timeout: float | None = None) -> RecordMetadata:
         """Wait for the record's partition and offset.
@@ -51,16 +52,18 @@ class AsyncSendFuture(Submitted):
             TimeoutError: the record is still pending.
         """
         outcome = self._outcome
-        if not outcome.done:
-            with anyio.fail_after(validate_timeout(timeout)):
-                await wait_for(outcome, self._ended)
+        if timeout is not None:
+            timeout = validate_timeout(timeout)
+        if not (outcome.done or await self._ended.wait_for(lambda: outcome.done, timeout)):
+            raise TimeoutError("the record is not acknowledged yet")
         outcome.observed = True
         return outcome.error_of(self._index)
 
     def add_done_callback(self, callback: Callable[[AsyncSendFuture], object]) -> None:
-        """Call ``callback`` with this future on completion; immediately if already complete.
+        """Call ``callback`` with this future on completion, in a background task.
 
-        A callback must not block. An ``Exception`` that it raises is logged and ignored.
+        If the future is already complete, this call runs the callback. A callback must not block.
+        An ``Exception`` that it raises is logged and ignored.
 
         Raises:
             InvalidArgumentError: the callback is not a plain function.
@@ -70,7 +73,9 @@ class AsyncSendFuture(Submitted):
         def call() -> None:
             callback(self)
 
-        run_callbacks(self._outcome.when_done(call))
+        with self._ended.lock:
+            due = self._outcome.when_done(call)
+        run_callbacks(due)
 
 
 class AsyncSendManyFuture:
@@ -82,8 +87,10 @@ class AsyncSendManyFuture:
         self._parts = parts
         self._done = done
 
-    def __await__(self) -> Generator[object, object, list[RecordRange]]:
-        return self.result().__await__()
+    if IS_ASYNC:
+
+        def __await__(self) -> Generator[object, object, list[RecordRange]]:
+            return self.result().__await__()
 
     def done(self) -> bool:
         """Whether all records are acknowledged or have failed."""
@@ -110,16 +117,22 @@ class AsyncSendManyFuture:
         Raises:
             TimeoutError: some records are still pending.
         """
+        outcomes = [outcome for outcome, _, _, _ in self._parts]
+        if not await wait_for_all(outcomes, self._done, validate_timeout(timeout)):
+            raise TimeoutError("not all records are acknowledged yet")
         first: Exception | None = None
-        with anyio.fail_after(validate_timeout(timeout)):
-            for outcome, index, _, count in self._parts:
-                await wait_for(outcome, self._done)
-                outcome.observed = True
-                first = first or outcome.error_of(index, count)
+        for outcome, index, _, count in self._parts:
+            outcome.observed = True
+            first = first or outcome.error_of(index, count)
         return first
 
 
-async def wait_for(outcome: Outcome, done: Signal) -> None:
-    """Wait until a batch has completed."""
-    while not outcome.done:
-        await done.wait()
+async def wait_for_all(pending: list[Outcome], completed: Signal, timeout_s: float | None) -> bool:
+    """Wait for batches, and remove them from the list as they complete; False on timeout."""
+
+    def are_done() -> bool:
+        while pending and pending[-1].done:
+            pending.pop()
+        return not pending
+
+    return are_done() or await completed.wait_for(are_done, timeout_s)

@@ -1,45 +1,80 @@
 """The async consumer's behaviour as a member of a group.
 
-Without a group, all calls pass through to the fetching client.
+Rebalance callbacks run in the application's calls to the consumer. Without a group, all calls pass
+through to the fetching client.
 """
 
 from __future__ import annotations
 
-from contextlib import AbstractAsyncContextManager, suppress
+import contextlib
+import math
 from functools import partial
-from typing import TYPE_CHECKING, Any, Self
-
-import anyio
+from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 from streambus_client._admin.groups import committed_offsets
-from streambus_client._aio._callers import calling_task
-from streambus_client._aio._consumer_io import AsyncBatches, AsyncFetchingClient
+from streambus_client._aio._consumer_io import AsyncFetchingClient
 from streambus_client._aio._heartbeats import AsyncHeartbeats
-from streambus_client._aio._worker_pool import run_in_background
+from streambus_client._aio._primitives import (
+    IS_ASYNC,
+    caller_id,
+    check_callback,
+    checkpoint,
+    current_caller,
+    resolve,
+)
+from streambus_client._aio._signal import Signal
+from streambus_client._aio._worker_loops import AsyncWorkerLoops, run_in_background
+from streambus_client._arguments import check_result
+from streambus_client._callbacks import renotify_if_interrupted
 from streambus_client._consumer.bounded_read import BoundedRead, Until
 from streambus_client._consumer.core import validate_topics
+from streambus_client._group.dead_letter_topic import check_dead_letter_topic
+from streambus_client._group.failure_log import log_failed_run
 from streambus_client._group.health import member_health, standalone_health
-from streambus_client._group.workers import Workers
+from streambus_client._group.workers import Workers, already_running_error, check_start
 from streambus_client._types import TopicPartition
-from streambus_client.errors import ClientClosedError, InvalidArgumentError, OtherProcessError
+from streambus_client.errors import InvalidArgumentError
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Iterable, Sequence
+    from contextlib import AbstractAsyncContextManager
 
-    from streambus_client._aio._heartbeats import OpenSink
-    from streambus_client._group.options import ConsumerHealth, GroupOptions, RunOptions
+    from streambus_client._group.core import GroupCore
+    from streambus_client._group.options import (
+        ConsumerHealth,
+        GroupOptions,
+        OnPartitions,
+        RunOptions,
+    )
+    from streambus_client._group.workers import Task
     from streambus_client._options import ClientOptions, ConsumerOptions, Start
     from streambus_client._types import Record, RecordColumns
 
+    OpenSink = Callable[[str], AbstractAsyncContextManager["AsyncDeadLetterSink"]]
+
+T = TypeVar("T")
+
+WORK_CHECK_S = 0.02
+"""How often, in seconds, the consumer checks for work during ``run``, such as a due retry."""
+ASSIGNMENT_CHECK_S = 0.1
+"""How often a consumer that waits for records checks for assignment changes."""
+
+
+class AsyncDeadLetterSink(Protocol):
+    """The destination of records whose retries are exhausted."""
+
+    async def dead_letter(self, task: Task, error: BaseException) -> None:
+        """Write the record to the dead letter topic and commit its offset, atomically."""
+
 
 class AsyncMemberClient(AsyncFetchingClient):
-    """Adds group membership to the fetching client.
+    """Adds group membership to the fetching client; ``_member_shell`` completes it.
 
     Args:
-        client_options: the options that all clients have.
+        client_options: the client's options.
         options: the consumer's options.
         topics: the initial subscription, if any.
-        group_options: the member's group options; None for a consumer without a group.
+        group_options: the member's options; None for a consumer without a group.
     """
 
     def __init__(
@@ -49,39 +84,36 @@ class AsyncMemberClient(AsyncFetchingClient):
         topics: str | Sequence[str] | None,
         group_options: GroupOptions | None,
     ) -> None:
-        super().__init__(client_options, options, None)
-        self._member = None if group_options is None else AsyncHeartbeats(self, group_options)
-        self._closes_after_run = False
+        if group_options is not None:
+            for name in ("on_assigned", "on_revoked"):
+                if (callback := getattr(group_options, name)) is not None:
+                    check_callback(name, callback)
+        self._group_options = group_options
+        super().__init__(client_options, options)
         if topics is not None:
             self._subscribe(topics)
 
-    async def _on_exit(self, exc_type: type[BaseException] | None) -> None:  # noqa: ARG002 - either way
-        """Commit processed offsets and leave the group, even if the block raised an exception."""
-        if self._member is not None and not self._closed:
-            with anyio.CancelScope(shield=True), suppress(ClientClosedError, OtherProcessError):
-                await self._member.part()
-
-    async def close(self) -> None:
-        """Commit processed offsets, leave the group, and close the connections. Idempotent.
-
-        During ``run`` the workers first finish the records in progress; then ``run`` returns.
-        If called from another task, ``close`` waits for ``run`` to return, up to its stop timeout
-        plus the request timeout. If called from a record handler, ``close`` returns immediately,
-        and ``run`` closes the consumer.
-        """
-        if self._member is not None and self._member.called_from_run():
-            self._closes_after_run = True
-            self._member.stop()
-        else:
-            await self.__aexit__(None, None, None)
+    def _init_process_state(self) -> None:
+        super()._init_process_state()
+        self._closes_after_run = False
+        self._start_at = -math.inf
+        self._run_ended = Signal(self._lock)
+        self._worker_loops: AsyncWorkerLoops | None = None
+        options = self._group_options
+        self._member = (
+            None if options is None else AsyncHeartbeats(self._runner, self._core, options)
+        )
 
     # --- What to read -----------------------------------------------------------------------------
 
     def _subscribe(self, topics: str | Sequence[str]) -> None:
-        if self._member is None:
+        member = self._member
+        if member is None:
             self._core.subscribe(topics)
-        else:
-            self._member.group.membership.topics = validate_topics(topics)
+            return
+        names = validate_topics(topics)
+        with self._lock:
+            member.group.membership.topics = names
 
     def _assign(self, partitions: Iterable[TopicPartition | tuple[str, int]]) -> None:
         if self._member is not None:
@@ -93,71 +125,50 @@ class AsyncMemberClient(AsyncFetchingClient):
     async def _seek(self, topic: str, partition: int, to: Start) -> None:
         member, where = self._member, TopicPartition(topic, partition)
         if member is not None:
-            member.check_may_seek()
+            self._check_not_running(allow_callbacks=True)
             member.group.check_seek(where)
         await super()._seek(topic, partition, to)
         if member is not None:
-            member.group.on_seek(where)
+            with self._lock:
+                member.group.on_seek(where)
 
     # --- Records ----------------------------------------------------------------------------------
 
     def _unread(self, records: list[Record]) -> None:
-        positions = self._core.fetcher.unread(records)
-        if self._member is not None:
-            self._member.group.on_unread(positions, self._session.clock())
+        with self._lock:
+            positions = self._core.fetcher.unread(records)
+            if self._member is not None:
+                self._member.group.on_unread(positions, self._session.clock())
 
     def _redeliver(self, records: list[Record[Any, Any]]) -> None:
-        positions = self._core.fetcher.rewind_to(records)
-        if self._member is not None:
-            self._member.group.on_unread(positions, self._session.clock())
+        with self._lock:
+            positions = self._core.fetcher.rewind_to(records)
+            if self._member is not None:
+                self._member.group.on_unread(positions, self._session.clock())
 
     async def _poll(self, records_max: int, timeout: float) -> list[Record]:
-        if self._member is None:
-            return await super()._poll(records_max, timeout)
-        self._check_open()
-        self._member.check_not_running()
-        take = partial(self._member.group.take, records_max)
-        return await self._member.poll(take, timeout) or []
-
-    def _on_loop_start(self) -> None:
-        if self._member is not None:
-            self._member.group.on_loop_start()
-
-    def __aiter__(self) -> Self:
-        """Iterate over records until ``stop``. No record is lost by ``break``."""
-        self._on_loop_start()
-        return self
-
-    async def __anext__(self) -> Record[Any, Any]:
         member = self._member
-        if member is not None:
-            self._check_open()
-            member.check_not_running()
-        while True:
-            record = await (self._next_record() if member is None else member.next_record())
-            if record is None:
-                self._on_loop_end()
-                raise StopAsyncIteration
-            if self._decoder is None:
-                return record
-            records = [record]
-            try:
-                if await self._decode_taken(records):
-                    return records[0]
-            except BaseException:
-                if records:
-                    self._redeliver(records)
-                raise
+        if member is None:
+            return await super()._poll(records_max, timeout)
+        self._check_not_running()
+        take = partial(member.group.take, records_max)
+        return await self._run_guarded(partial(self._poll_group, member, take, timeout)) or []
 
     async def _next_columns(self, timeout: float | None) -> RecordColumns | None:
-        if self._member is None:
+        member = self._member
+        if member is None:
             return await super()._next_columns(timeout)
-        self._check_open()
-        self._member.check_not_running()
-        return await self._member.poll(self._member.group.take_columns, timeout, stoppable=True)
+        self._check_not_running()
+        take = member.group.take_columns
+        return await self._run_guarded(
+            partial(self._poll_group, member, take, timeout, stoppable=True)
+        )
+
+    def _batches(self, timeout: float | None) -> AsyncIterator[RecordColumns]:
+        return self._iterate(partial(self._next_columns, timeout))
 
     def _batches_until(self, until: Until, timeout: float | None) -> AsyncIterator[RecordColumns]:
-        return AsyncBatches(partial(self._next_bounded, BoundedRead(self._core, until, timeout)))
+        return self._iterate(partial(self._next_bounded, BoundedRead(self._core, until, timeout)))
 
     async def _next_bounded(self, read: BoundedRead) -> RecordColumns | None:
         """Return the next batch of a bounded read, or None at its end."""
@@ -179,6 +190,94 @@ class AsyncMemberClient(AsyncFetchingClient):
             if read.has_ended():
                 return None
 
+    def _on_loop_start(self) -> None:
+        if self._member is not None:
+            with self._lock:
+                self._member.group.on_loop_start()
+
+    async def _poll_group(
+        self,
+        member: AsyncHeartbeats,
+        take: Callable[[float], T | None],
+        timeout: float | None,
+        wakeup: Any = None,
+        *,
+        stoppable: bool = False,
+    ) -> T | None:
+        """Wait for the next records and return the result of ``take``; None on timeout.
+
+        Unless commits are manual or transactional, this call marks the previously delivered records
+        as processed. With ``wakeup``, idle workers end the wait for a fetch response.
+        """
+        self._check_open()
+        group, clock = member.group, self._session.clock
+        now = clock()
+        deadline = math.inf if timeout is None else now + timeout
+        with self._lock:
+            group.hazards.on_read(current_caller())
+            group.on_poll(now)
+        if now >= self._start_at and group.membership.topics:
+            member.start()  # also replaces a loop that has died
+            self._start_at = now + ASSIGNMENT_CHECK_S
+        if IS_ASYNC:
+            await self._maybe_yield()
+        polled = False  # send and receive once, even with a zero timeout
+        while not (stoppable and self._core.stopped):
+            self._check_open()
+            if group.has_updates():
+                await self._apply_assignment(group)
+            if taken := await self._take_and_prefetch(group, take):
+                return taken
+            now = clock()
+            left_s = min(max(deadline - now, 0.0), ASSIGNMENT_CHECK_S)
+            if polled and not left_s:
+                self._core.fetcher.raise_failure()
+                if IS_ASYNC:
+                    await checkpoint()
+                return None
+            polled = True
+            if self._core.fetcher.readers and group.membership.may_read(now):
+                await self._fetch_once(now + left_s, wakeup)
+                self._raise_unreachable()
+            else:
+                await member.wait(left_s)
+        return None
+
+    async def _take_and_prefetch(self, group: GroupCore, take: Callable[[float], T]) -> T:
+        """Take records and request the next ones, so that an interruption loses none."""
+        raise NotImplementedError
+
+    async def _apply_assignment(self, group: GroupCore) -> None:
+        """Apply assignments and revocations, and run the callbacks."""
+        with self._lock:
+            group.raise_failure()
+            group.apply_assignment()
+        await self._run_callback(group.options.on_revoked, group.revoked)
+        await self._run(group.release_revoked())
+        while group.unchecked:
+            await self._run_shared("the offsets", lambda: self._run(group.validate_positions()))
+        await self._run_callback(group.options.on_assigned, group.assigned)
+
+    async def _run_callback(
+        self, call: OnPartitions | None, unreported: list[TopicPartition]
+    ) -> None:
+        """Run a rebalance callback in a way that allows it to call the consumer's methods."""
+        partitions = list(unreported)
+        if call is None or not partitions:
+            del unreported[:]
+            return
+        in_call, self._in_call = self._in_call, False
+        with renotify_if_interrupted(unreported, partitions):
+            del unreported[:]
+            check_result("on_assigned or on_revoked", await resolve(call(partitions)))
+        self._in_call = in_call
+
+    def _check_not_running(self, *, allow_callbacks: bool = False) -> None:
+        """Reject a call during ``run``; ``allow_callbacks`` exempts its rebalance callbacks."""
+        running = self._worker_loops
+        if running is not None and not (allow_callbacks and running.caller == caller_id()):
+            raise already_running_error()
+
     # --- The group --------------------------------------------------------------------------------
 
     def _require_member(self) -> AsyncHeartbeats:
@@ -187,41 +286,96 @@ class AsyncMemberClient(AsyncFetchingClient):
             raise InvalidArgumentError("group", "is missing: open the consumer with group=")
         return self._member
 
-    def _new_workers(self, options: RunOptions) -> Workers:
-        return Workers(options, self._require_member().group.status)
+    async def _commit(self, timeout: float | None) -> None:
+        group = self._require_member().group
+        with self._lock:
+            group.check_commit(current_caller())
+        await self._run(group.commit_all(self._deadline(timeout), in_call=self._in_call))
 
-    async def _run_workers(
-        self, workers: Workers, open_sink: OpenSink, on_started: Callable[[], None] = lambda: None
-    ) -> None:
-        try:
-            await self._require_member().work(workers, open_sink, on_started)
-        finally:
-            if self._closes_after_run:
-                await self.close()
+    def _done(self, record: Record) -> None:
+        group = self._require_member().group
+        with self._lock:
+            group.done(record, self._session.clock())
 
-    def _running(self, workers: Workers, open_sink: OpenSink) -> AbstractAsyncContextManager[None]:
-        return run_in_background(partial(self._run_workers, workers, open_sink), workers.stop)
+    async def _committed(self) -> dict[TopicPartition, int]:
+        group = self._require_member().group
+        return await self._run(
+            committed_offsets(self._session, group.options.group, self._deadline())
+        )
 
     def _stop(self) -> None:
         if self._member is None:
             self._core.stopped = True
         else:
-            self._member.stop()
+            self._member.group.stop()
+        if (running := self._worker_loops) is not None:
+            running.workers.stopping = True
 
-    async def _commit(self, timeout: float | None) -> None:
-        group = self._require_member().group
-        group.check_commit(calling_task())
-        await self._run(group.commit_all(self._deadline(timeout)))
+    # --- Workers ----------------------------------------------------------------------------------
 
-    def _done(self, record: Record) -> None:
-        self._require_member().group.done(record, self._session.clock())
+    def _new_workers(self, options: RunOptions) -> Workers:
+        check_callback("handler", options.handler)
+        if options.on_error is not None:
+            check_callback("on_error", options.on_error)
+        return Workers(options, self._require_member().group.status)
 
-    async def _committed(self) -> dict[TopicPartition, int]:
-        name = self._require_member().group.options.group
-        return await self._run(committed_offsets(self._session, name, self._deadline()))
+    async def _run_workers(
+        self, workers: Workers, open_sink: OpenSink, on_started: Callable[[], None] = lambda: None
+    ) -> None:
+        member, topic = self._require_member(), workers.options.dead_letters
+        group = member.group
+        check_start(group.membership.topics, topic, running=self._worker_loops is not None)
+        group.check_may_run()
+        try:
+            async with contextlib.AsyncExitStack() as stack:
+                with self._lock:
+                    group.begin_run(workers, self._session.clock())
+                dead_letter = None
+                if topic is not None:
+                    dead_letter = (await stack.enter_async_context(open_sink(topic))).dead_letter
+                loops = self._worker_loops = AsyncWorkerLoops(self, workers, group, dead_letter)
+                if group.is_run_stopped or self._closes_after_run:
+                    workers.stopping = True
+                checked = False
+                while not (checked or workers.stopping):
+                    checked = await self._run(
+                        check_dead_letter_topic(self._session, workers.options)
+                    )
+                    on_started()
+                await loops.run(partial(self._feed, member, loops))
+        except BaseException as error:
+            workers.fail(error)
+            raise
+        finally:
+            self._worker_loops = None
+            with self._lock:
+                group.end_run(workers.failure, self._session.clock())
+            self._run_ended.notify()
+            log_failed_run(group.options.group, workers.failure)
+            if self._closes_after_run:
+                await self.close()
+        if workers.failure is not None:
+            raise workers.failure
+
+    def _running(self, workers: Workers, open_sink: OpenSink) -> AbstractAsyncContextManager[None]:
+        return run_in_background(partial(self._run_workers, workers, open_sink), workers.stop)
+
+    async def _feed(self, member: AsyncHeartbeats, loops: AsyncWorkerLoops, wakeup: Any) -> None:
+        """Give the workers records, until ``stop``, ``close`` or a failure."""
+        workers = loops.workers
+        feed = partial(
+            self._poll_group, member, partial(member.group.dispatch, workers), WORK_CHECK_S, wakeup
+        )
+        while not workers.stopping:
+            await self._run_guarded(feed)
+            with self._lock:
+                loops.wake()
 
     def _health(self) -> ConsumerHealth:
-        if self._member is None:
+        member = self._member
+        if member is None:
             return standalone_health(self._core, self._unreachable)
-        group = self._member.group
-        return member_health(group.membership, group.status, self._session.clock())
+        with self._lock:
+            return member_health(
+                member.group.membership, member.group.status, self._session.clock()
+            )

@@ -11,7 +11,7 @@ import anyio
 
 from streambus_client._aio._background import AsyncBackgroundSender
 from streambus_client._aio._encoding import AsyncEncodingClient
-from streambus_client._aio._futures import AsyncSendFuture, AsyncSendManyFuture, wait_for
+from streambus_client._aio._futures import AsyncSendFuture, AsyncSendManyFuture, wait_for_all
 from streambus_client._aio._pool import AsyncConnectionPool
 from streambus_client._arguments import check_topic, validate_partition, validate_timestamp
 from streambus_client._callbacks import run_callbacks
@@ -294,9 +294,8 @@ class AsyncSendingClient(AsyncEncodingClient):
         outcomes = [batch.outcome for batch in self._core.accumulator.pending()]
         if outcomes:
             self._background.start_or_wake()
-        with anyio.fail_after(timeout):
-            for outcome in outcomes:
-                await wait_for(outcome, self._background.done)
+        if not await wait_for_all(outcomes, self._background.done, timeout):
+            raise TimeoutError("not all submitted records are acknowledged yet")
         self._core.raise_unobserved()
 
     # --- Topic metadata ---------------------------------------------------------------------------

@@ -6,7 +6,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Unpack, overload
 
 from streambus_client._aio._queue_handling import AsyncHandlingClient, RecordLoop
-from streambus_client._aio._worker_pool import run_in_background
+from streambus_client._aio._worker_loops import run_in_background
 from streambus_client._arguments import (
     INT_64_MAX,
     validate_duration,

@@ -7,6 +7,7 @@ import threading
 from functools import partial
 from typing import TYPE_CHECKING, Any, Self
 
+from streambus_client._aio._primitives import IS_ASYNC, WorkerFailure, acquire_contended
 from streambus_client._aio._queue_io import AsyncQueueClient
 from streambus_client._arguments import check_result
 from streambus_client._group.causes import OUTAGE_WAIT_S
@@ -52,7 +53,8 @@ class AsyncHandlingClient(AsyncQueueClient, TypedReader):
     ) -> list[Record[Any, Any]]:
         """Wait for records. An interruption returns those that were taken to the queue."""
         core, lock, clock = self._core, self._network.lock, self._session.clock
-        await self._maybe_yield()
+        if IS_ASYNC:
+            await self._maybe_yield()
         while not core.is_loop_stopped(stops):
             task = None
             try:
@@ -196,7 +198,8 @@ class AsyncHandlingClient(AsyncQueueClient, TypedReader):
         LAST_SUBMITTED.set(None)
         try:
             while True:
-                lock.acquire()
+                if not lock.acquire(False):
+                    acquire_contended(lock)
                 try:
                     now = clock()
                     task = core.next_task(run, signal, task, now)
@@ -204,15 +207,16 @@ class AsyncHandlingClient(AsyncQueueClient, TypedReader):
                     lock.release()
                 if task is not None:
                     await self._handle(run, task)
+                    if IS_ASYNC:  # noqa: SIM102 - the generator removes whole statements
+                        if now >= self._yield_at:
+                            with lock:  # first, so that a cancellation cannot release it
+                                core.end_task(run, task, clock())
+                            await self._maybe_yield()
                 elif run.stopping:
                     return
                 else:
                     await self._wait_on(signal, lambda: signal not in run.idle)
-                if now >= self._yield_at and task is not None:
-                    with lock:  # first, so that a cancellation cannot release it
-                        core.end_task(run, task, clock())
-                    await self._maybe_yield()
-        except Exception as error:  # noqa: BLE001 - raised by `run`
+        except WorkerFailure as error:
             run.fail(error)
         finally:
             self._stop_run(run)

@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING, Any
 import anyio
 
 from streambus_client._aio._driver import AsyncClient
+from streambus_client._aio._primitives import resolve
 from streambus_client._aio._queue_network import QueueNetwork
 from streambus_client._aio._signal import Signal
-from streambus_client._aio._worker_pool import await_handler
 from streambus_client._queue.demand import Run
 from streambus_client.errors import ClientClosedError, OtherProcessError
 
@@ -50,10 +50,8 @@ class AsyncQueueClient(AsyncClient):
     async def _wait_on(
         self, signal: Signal, holds: Callable[[], bool], deadline: float = math.inf
     ) -> None:
-        while not holds():
-            left_s = max(deadline - self._session.clock(), 0.0)
-            if not await signal.wait(None if left_s == math.inf else left_s):
-                return
+        left_s = None if deadline == math.inf else deadline - self._session.clock()
+        await signal.wait_for(holds, left_s)
 
     async def _wait(self, holds: Callable[[], bool], deadline: float = math.inf) -> None:
         """Wait for a condition, which the network checks after each of its steps."""
@@ -121,13 +119,13 @@ class AsyncQueueClient(AsyncClient):
 def _as_async(function: Callable[..., Any], threads: int) -> Callable[..., Awaitable[object]]:
     """Wrap a callback. A plain one runs in a thread, so that it cannot stop the lock renewal."""
     if any(map(inspect.iscoroutinefunction, (function, type(function).__call__))):
-        return lambda *arguments: await_handler(function(*arguments))
+        return lambda *arguments: resolve(function(*arguments))
     limiter = anyio.CapacityLimiter(threads)
 
     async def call(*arguments: object) -> object:
         result = await anyio.to_thread.run_sync(
             function, *arguments, abandon_on_cancel=True, limiter=limiter
         )
-        return await await_handler(result) if inspect.isawaitable(result) else result
+        return await resolve(result)
 
     return call

@@ -3,22 +3,33 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import AbstractContextManager, nullcontext
+from typing import TYPE_CHECKING
 
 import anyio
 
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+_NO_LOCK = nullcontext()
+
 
 class Signal:
-    """A condition without a lock, for the tasks of one loop.
+    """A condition for the tasks of one loop.
 
     A task that checks its state and then waits, without an await in between, cannot miss a
     notification. Signals are used for every batch and response, so waiting must be cheap. On
     asyncio, a wait therefore uses a plain future and a timer, at a third of the cost of an anyio
     event in a cancel scope.
+
+    Attributes:
+        lock: The client's lock, for code that the blocking client shares; waiting does not use it.
     """
 
-    __slots__ = ("_event", "_waiters")
+    __slots__ = ("_event", "_waiters", "lock")
 
-    def __init__(self) -> None:
+    def __init__(self, lock: AbstractContextManager[object] = _NO_LOCK) -> None:
+        self.lock = lock
         self._waiters: dict[asyncio.Future[bool], None] = {}
         self._event: anyio.Event | None = None  # used on event loops other than asyncio
 
@@ -53,6 +64,15 @@ class Signal:
             self._waiters.pop(waiter, None)
             if timer is not None:
                 timer.cancel()
+
+    async def wait_for(self, holds: Callable[[], bool], timeout_s: float | None) -> bool:
+        """Wait for a condition; False on timeout."""
+        deadline = None if timeout_s is None else anyio.current_time() + timeout_s
+        while not holds():
+            left_s = None if deadline is None else max(deadline - anyio.current_time(), 0.0)
+            if not await self.wait(left_s) or left_s == 0:
+                return holds()
+        return True
 
     async def _wait_with_anyio(self, timeout_s: float | None) -> bool:
         if self._event is None:

@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Any, Self, overload
 
 import anyio
 
-from streambus_client._aio._callers import counted
 from streambus_client._aio._member import AsyncMemberClient
+from streambus_client._aio._primitives import counted
 from streambus_client._aio._producer_io import AsyncSendingClient
 from streambus_client._aio._signal import Signal
 from streambus_client._callbacks import run_callbacks

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import inspect
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
+from streambus_client._aio._primitives import resolve
 from streambus_client._aio._producer_io import AsyncSendingClient
 from streambus_client._aio._transactions import AsyncTransaction, new_transaction
-from streambus_client._aio._worker_pool import await_handler
 from streambus_client._group.retries import ATTEMPT
 from streambus_client._group.transform import (
     AbortError,
@@ -63,8 +62,8 @@ class AsyncTransformer:
             sends = transaction._calls
             try:
                 result = self._handle(record, transaction)
-                if result is not None and inspect.isawaitable(result):
-                    result = await await_handler(result)
+                if result is not None:
+                    result = await resolve(result)
             except Exception as error:  # noqa: BLE001 - user code may raise anything
                 self._core.on_failed(task, error, has_sent=transaction._calls > sends)
                 return

@@ -17,7 +17,7 @@ from streambus_client._arguments import (
     validate_timeout,
 )
 from streambus_client._blocking._decoding import DecodedBatches
-from streambus_client._blocking._member import MemberClient
+from streambus_client._blocking._member_shell import MemberShell
 from streambus_client._consumer.core import time_query
 from streambus_client._group.options import GroupOptions, RunOptions, dead_letter_topic
 from streambus_client._options import ClientOptions, ConsumerOptions, Isolation, OutOfRange, Start
@@ -52,7 +52,7 @@ if TYPE_CHECKING:
     )
 
 
-class Consumer(MemberClient, KeyValueGeneric[K, V]):
+class Consumer(MemberShell, KeyValueGeneric[K, V]):
     """Reads records from topics. For one thread at a time.
 
     Each partition's records are delivered in offset order, and partitions are served in rotation.

@@ -14,16 +14,12 @@ from operator import itemgetter
 from threading import get_ident
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from streambus_client._arguments import validate_partitions
-from streambus_client._blocking._decoding import DecodingClient
 from streambus_client._blocking._pending_fetch import FastFetch, InFlightFetch, Wakeup, select_ready
+from streambus_client._blocking._positions import PositionClient
 from streambus_client._clock import monotonic
-from streambus_client._consumer.core import ConsumerCore, all_offsets
 from streambus_client._consumer.fast_fetch import FetchTemplate
 from streambus_client._network.connection import ResponseTimeout
-from streambus_client._types import TopicPartition
 from streambus_client.errors import (
-    BrokerUnreachableError,
     ClientError,
     ConnectionLostError,
     RequestTimedOutError,
@@ -31,45 +27,25 @@ from streambus_client.errors import (
 from streambus_protocol import ApiKey, plain_fetched
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Sequence
+    from collections.abc import Callable, Iterator
 
     from streambus_client._blocking._connection import BlockingConnection
     from streambus_client._consumer.fetcher import FetchCall
     from streambus_client._consumer.partition_reader import PartitionReader
     from streambus_client._network.connection import Response
-    from streambus_client._options import ClientOptions, ConsumerOptions, Start
     from streambus_client._types import Record, RecordColumns
 
 T = TypeVar("T")
 
 
-class FetchingClient(DecodingClient):
-    """Sends fetch requests and receives responses in the application's thread, when it polls.
-
-    Args:
-        client_options: the client's options.
-        options: the consumer's options.
-        topics: the initial subscription, if any.
-    """
-
-    def __init__(
-        self,
-        client_options: ClientOptions,
-        options: ConsumerOptions,
-        topics: str | Sequence[str] | None,
-    ) -> None:
-        self._options = options
-        super().__init__(client_options)
-        if topics is not None:
-            self._core.subscribe(topics)
+class FetchingClient(PositionClient):
+    """Sends fetch requests and receives responses in the application's thread, when it polls."""
 
     def _init_process_state(self) -> None:
         super()._init_process_state()
-        self._core = ConsumerCore(self._session, self._options)
         self._connections: dict[int, BlockingConnection] = {}
         self._in_flight: dict[int, InFlightFetch] = {}
         self._prepared_fetch: FastFetch | None = None
-        self._unreachable: BrokerUnreachableError | None = None
         self._in_call = False
         self._caller = 0  # the thread of the last call
         self._warned_of_overlap = False
@@ -80,39 +56,6 @@ class FetchingClient(DecodingClient):
         core.fetcher.end_run()
         super()._reset_after_fork()
         self._core.resume_from(core)
-
-    # --- What to read -----------------------------------------------------------------------------
-
-    def _seek(self, topic: str, partition: int, to: Start) -> None:
-        def seek() -> None:
-            self._ensure_assignment(topic, partition)
-            self._core.seek(topic, partition, to)
-
-        self._run_guarded(seek)
-
-    def _positions(self) -> dict[TopicPartition, int]:
-        def positions() -> dict[TopicPartition, int]:
-            self._update_positions(self._deadline())
-            self._core.fetcher.raise_failure()
-            self._raise_unreachable()
-            return self._core.fetcher.positions()
-
-        return self._run_guarded(positions)
-
-    def _set_paused(self, partitions: Sequence[object], *, paused: bool) -> None:
-        validated = validate_partitions(partitions)
-
-        def set_paused() -> None:
-            for where in validated:
-                self._ensure_assignment(*where)
-            self._core.set_paused(validated, paused=paused)
-
-        self._run_guarded(set_paused)
-
-    def _offsets(self, query: int) -> dict[TopicPartition, int]:
-        deadline = self._deadline()
-        assigned = list(self._core.fetcher.readers)
-        return self._run(all_offsets(self._session, self._core.topics, assigned, query, deadline))
 
     # --- Records ----------------------------------------------------------------------------------
 
@@ -139,9 +82,9 @@ class FetchingClient(DecodingClient):
         self._in_call = False
         return records
 
-    def _batches(self, timeout: float | None) -> Iterator[RecordColumns]:
+    def _iterate(self, next_batch: Callable[[], RecordColumns | None]) -> Iterator[RecordColumns]:
         # Not a generator, which an exception would end.
-        return iter(partial(self._next_columns, timeout), None)
+        return iter(next_batch, None)
 
     def _next_columns(self, timeout: float | None) -> RecordColumns | None:
         """Return the next batch, or None if no record arrives within ``timeout`` seconds."""
@@ -159,9 +102,6 @@ class FetchingClient(DecodingClient):
             if columns is not None:
                 return columns
         return None
-
-    def _on_loop_end(self) -> None:
-        self._core.stopped = False
 
     def __iter__(self) -> Iterator[Record[Any, Any]]:
         """Iterate over records until ``stop``. No record is lost by ``break``."""
@@ -259,25 +199,24 @@ class FetchingClient(DecodingClient):
                 self._fast_fetch(prepared, clock(), timeout, fetcher.on_single_response)
                 if fetcher.has_records():
                     return True
-        now = clock()
         while not (stoppable and self._core.stopped):
             self._check_open()
-            self._fetch_once(now, deadline - now)
+            self._fetch_once(deadline)
             if fetcher.has_records():
                 return True
-            now = clock()
-            if now >= deadline:
+            if clock() >= deadline:
                 fetcher.raise_failure()
                 self._raise_unreachable()
                 break
         return False
 
-    def _fetch_once(self, now: float, left_s: float, wakeup: Wakeup | None = None) -> None:
+    def _fetch_once(self, deadline: float, wakeup: Wakeup | None = None) -> None:
         """Send the fetches that are due, and wait for the first bytes of any response."""
-        fetcher = self._core.fetcher
+        fetcher, now = self._core.fetcher, monotonic()
+        left_s = deadline - now
         fetcher.raise_failure()
         if self._core.needs_update(now):
-            self._update_positions(now + left_s)
+            self._update_positions(deadline)
             fetcher.raise_failure()
         self._send_fetches()
         if self._in_flight or wakeup is not None:
@@ -348,11 +287,6 @@ class FetchingClient(DecodingClient):
         )
         return self._prepared_fetch
 
-    def _raise_unreachable(self) -> None:
-        """Raise if no broker was ever reached; later outages are retried."""
-        if self._unreachable is not None:
-            raise self._unreachable
-
     def _wait_limit_s(self, left_s: float) -> float:
         """Return the timeout for the next receive, shortened if other work is due earlier."""
         now = monotonic()
@@ -386,23 +320,6 @@ class FetchingClient(DecodingClient):
         wait_s = left_s if due is None else min(left_s, due - now)
         if wait_s > 0:
             time.sleep(min(wait_s, self._session.options.backoff.max_s))
-
-    def _update_positions(self, deadline: float) -> None:
-        now = monotonic()
-        if not self._core.needs_update(now):
-            return
-        bounded = min(max(deadline, now + 0.2), now + self._session.options.request_timeout_s)
-        try:
-            self._run(self._core.update_positions(bounded))
-        except BrokerUnreachableError as error:
-            self._unreachable = error
-        else:
-            self._unreachable = None
-
-    def _ensure_assignment(self, topic: str, partition: int) -> None:
-        """Resolve the assignment if necessary, so that a seek can directly follow ``subscribe``."""
-        if TopicPartition(topic, partition) not in self._core.fetcher.readers:
-            self._update_positions(self._deadline())
 
     def _send_fetches(self) -> None:
         """Send every request that should be in flight."""

@@ -17,6 +17,7 @@ from streambus_client._network.operations import Call, LeaderCheck, Operation, P
 from streambus_client.errors import ClientClosedError, ClientError, unpicklable
 
 if TYPE_CHECKING:
+    from collections.abc import Callable, Hashable
     from types import TracebackType
 
     from streambus_client._options import ClientOptions
@@ -175,6 +176,10 @@ class Client:
         """Execute an operation, unless the client is closed."""
         with contextlib.suppress(ClientClosedError):
             self._run(operation)
+
+    def _run_shared(self, _key: Hashable, function: Callable[[], T]) -> T:
+        """Run a job in the calling thread; only tasks share jobs."""
+        return function()
 
     def _check_open(self) -> None:
         if self._closed:

@@ -61,7 +61,7 @@ class EncodingClient(Client):
         headers = with_delay(headers, self._options.now_ms(), delay_ms)
         if delay_ms and not self._delay_limits.allows(self._session, name, delay_ms):
             fetch = partial(self._fetch_delay_limit, name)
-            check_delay(name, delay_ms, fetch())
+            check_delay(name, delay_ms, self._run_shared(("delay", name), fetch))
         return headers
 
     def _fetch_delay_limit(self, topic: str) -> dict[str, str]:
@@ -72,7 +72,7 @@ class EncodingClient(Client):
         encoder = self._encoders.get(topic.name)
         if encoder is None or encoder.topic is not topic:
             register = partial(self._register, topic)
-            encoder = register()
+            encoder = self._run_shared(topic, register)
         return encoder
 
     def _register(self, topic: Any) -> Encoder:

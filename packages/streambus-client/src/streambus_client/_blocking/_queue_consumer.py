@@ -15,7 +15,7 @@ from streambus_client._arguments import (
     validate_timeout,
 )
 from streambus_client._blocking._queue_handling import HandlingClient, RecordLoop
-from streambus_client._blocking._worker_pool import run_in_background
+from streambus_client._blocking._worker_loops import run_in_background
 from streambus_client._group.options import RunOptions
 from streambus_client._options import ClientOptions
 from streambus_client._queue.core import QueueOptions

@@ -11,8 +11,8 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Self
 
 from streambus_client._arguments import check_result
+from streambus_client._blocking._primitives import WorkerFailure, acquire_contended
 from streambus_client._blocking._queue_io import QueueClient
-from streambus_client._blocking._worker_pool import acquire_contended
 from streambus_client._group.causes import OUTAGE_WAIT_S
 from streambus_client._group.failure_log import (
     log_failed_run,
@@ -131,7 +131,7 @@ class HandlingClient(QueueClient, TypedReader):
     def _fetch_schema(self, schema_id: int, record: Record) -> None:
         assert self._decoder is not None
         fetch = partial(self._decoder.fetch, self._session, schema_id, record)
-        self._run(fetch())
+        self._run_shared((schema_id, record[:3]), lambda: self._run(fetch()))
 
     def _finish(self, task: QueueTask, outcome: Outcome) -> None:
         with self._network.lock:
@@ -208,7 +208,7 @@ class HandlingClient(QueueClient, TypedReader):
                     return
                 else:
                     self._wait_on(signal, lambda: signal not in run.idle)
-        except BaseException as error:  # noqa: BLE001 - raised by `run`
+        except WorkerFailure as error:
             run.fail(error)
         finally:
             self._stop_run(run)

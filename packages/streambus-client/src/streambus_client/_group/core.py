@@ -581,12 +581,7 @@ class GroupCore:
 
         Records that earlier workers left unfinished, after a failure or a stop, are redelivered. If
         an interruption leaves worker mode on, the next call resets it.
-
-        Raises:
-            TransactionStateError: workers would commit records outside the open transaction.
         """
-        if parallel and self.transaction_input is not None:
-            raise TransactionStateError("cannot start workers in a transaction: use `transform`")
         if self.membership.parallel:
             self._core.fetcher.release(lambda _: True)
             for claim in self.membership.claims.values():
@@ -595,6 +590,11 @@ class GroupCore:
                     self.redeliver(claim, unhandled)
                     claim.progress.undo_delivery(unhandled)
         self.membership.parallel = parallel
+
+    def check_may_run(self) -> None:
+        """Reject workers that would commit records outside the open transaction."""
+        if self.transaction_input is not None:
+            raise TransactionStateError("cannot start workers in a transaction: use `transform`")
 
     def begin_run(self, workers: Workers, now: float) -> None:
         """Start delivering records to workers."""

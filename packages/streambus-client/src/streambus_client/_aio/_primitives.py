@@ -1,14 +1,54 @@
-"""Identifies the task that calls a client, and the calls that no task has awaited."""
+"""The primitives of the shared control flow, for tasks; ``_blocking`` has them for threads.
+
+`IS_ASYNC` marks a step that only one kind of client takes. The generator resolves it.
+"""
 
 from __future__ import annotations
 
 import asyncio
+import inspect
 from functools import partial
-from typing import Any, NamedTuple, TypeVar, cast
+from types import CoroutineType
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar, cast
 
 import anyio
 
+from streambus_client._arguments import check_function
+
+if TYPE_CHECKING:
+    import threading
+
 F = TypeVar("F")
+
+IS_ASYNC = True
+WorkerFailure = Exception
+"""The exceptions that a worker passes to ``run``; the others cancel the worker."""
+check_callback = partial(check_function, awaited=True)
+checkpoint = anyio.lowlevel.checkpoint
+checkpoint_if_cancelled = anyio.lowlevel.checkpoint_if_cancelled
+
+
+def acquire_contended(lock: threading.RLock) -> None:
+    """Acquire a lock that another thread holds briefly."""
+    lock.acquire()
+
+
+async def resolve(result: Any) -> object:
+    """Await a callback's result if necessary; awaiting a cancelled task counts as its failure."""
+    try:
+        return (
+            await result if type(result) is CoroutineType or inspect.isawaitable(result) else result
+        )
+    except asyncio.CancelledError as error:
+        worker = asyncio.current_task()
+        if worker is None or worker.cancelling():
+            raise
+        raise RuntimeError("the handler awaited something that was cancelled") from error
+
+
+def caller_id() -> int:
+    """A number that identifies the current task."""
+    return anyio.get_current_task().id
 
 
 class CallingTask(NamedTuple):
@@ -21,7 +61,7 @@ class CallingTask(NamedTuple):
         return getattr(self.coroutine, "cr_frame", None) is not None
 
 
-def calling_task() -> CallingTask | None:
+def current_caller() -> CallingTask | None:
     """The current task; None if it only wraps a client's call, as with ``asyncio.shield``."""
     try:
         task = asyncio.current_task()  # several times as fast as anyio

@@ -1,0 +1,30 @@
+"""The primitives of the generated control flow, for threads; ``_aio`` has them for tasks."""
+
+from __future__ import annotations
+
+import threading
+import time
+
+from streambus_client._arguments import check_function
+
+_LOCK_RETRY_S = 0.0002
+
+WorkerFailure = BaseException
+"""The exceptions that a worker passes to ``run``."""
+check_callback = check_function
+current_caller = caller_id = threading.current_thread
+
+
+def acquire_contended(lock: threading.RLock) -> None:
+    """Acquire a lock that workers take for each record.
+
+    A thread that blocks on the lock gets it without the GIL. That starts a lock convoy, with a
+    thread switch for each record.
+    """
+    while not lock.acquire(False):
+        time.sleep(_LOCK_RETRY_S)
+
+
+def resolve(result: object) -> object:
+    """Return the result of a callback."""
+    return result
