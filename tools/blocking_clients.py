@@ -26,6 +26,9 @@ NAMES = (
     "_worker_pool",
     "_positions",
     "_member",
+    "_producer_io",
+    "_transactions",
+    "_transform",
 )
 
 GENERATED = """\
@@ -97,6 +100,11 @@ SENTENCES = {
         ),
         ". A plain function runs in a thread.": ", from several threads.",
         "Late handlers are cancelled,": "Late handlers are abandoned,",
+    },
+    "_transactions": {
+        "the transaction ended before or during this call.": """\
+the transaction has ended, or belongs to another thread.
+            OtherProcessError: the parent process began the transaction before a fork.""",
     },
     "_admin": _PLAIN,
     "_importer": _PLAIN,

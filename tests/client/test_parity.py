@@ -92,6 +92,14 @@ def test_generated_blocking_clients_are_current(name: str) -> None:
     ) == blocking_clients.normalize_source(committed), "run: python -m tools.blocking_clients"
 
 
+def test_generator_rewords_docstrings_and_refuses_to_patch_code():
+    source = 'def f():\n    """Use tasks."""\n    return tasks\n'
+    reworded = blocking_clients.reword_docstrings(source, {"tasks": "threads"})
+    assert reworded == source.replace("Use tasks", "Use threads")
+    with pytest.raises(ValueError, match="docstring"):
+        blocking_clients.reword_docstrings(source, {"return tasks": "pass"})
+
+
 def test_exports_match_public_names() -> None:
     for name in streambus_client.__all__:
         assert getattr(streambus_client, name) is not None

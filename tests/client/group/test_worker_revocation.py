@@ -21,8 +21,8 @@ def test_the_heartbeat_thread_may_run_at_each_line_after_the_handler() -> None:
         member = consumer._member
 
         def give_back(*_: Any) -> Any:
-            if not member.lock._is_owned():
-                member.run(member.group.release_revoked())
+            if not consumer._lock._is_owned():
+                consumer._run(member.group.release_revoked())
             return give_back
 
         def handle(_: Record) -> None:

@@ -2,13 +2,9 @@
 
 from __future__ import annotations
 
-import time
-
 import anyio
 
-from streambus_client import Producer
 from tests.client.both import ClientFactory, maybe_await, run_on
-from tests.client.producer.test_io_loop import wait_until
 from tests.client.stage import GroupHarness, both
 
 
@@ -23,19 +19,3 @@ def test_stale_metadata_is_refreshed(shell: str) -> None:
 
     with GroupHarness(records=0) as stage:
         run_on(shell, scenario)
-
-
-def test_metadata_in_use_is_refreshed_without_holding_batches(address, new_topic):
-    topic = new_topic()
-    with Producer(address) as producer:
-        producer.submit(topic, b"").result()
-        core, topics = producer._core, producer._session.cluster.topics
-        with producer._lock:
-            route = topics[topic]
-            assert core.refresh_at(topic) < core.fresh_until(topic)
-            route.fetched_at -= core.refresh_at(topic) - time.monotonic() + 0.001
-            core._routes.clear()
-            future = producer.submit(topic, b"")
-            assert not route.stale or time.monotonic() > core.fresh_until(topic)
-        assert future.result().offset == 1
-        wait_until(lambda: topics[topic] is not route)

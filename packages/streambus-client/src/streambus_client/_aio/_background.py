@@ -11,10 +11,12 @@ from __future__ import annotations
 
 import logging
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import anyio
 
+from streambus_client._aio._futures import wait_for_all
+from streambus_client._aio._pool import AsyncConnectionPool
 from streambus_client._aio._signal import Signal
 from streambus_client._callbacks import run_callbacks
 from streambus_client._network.operations import Call, refresh_metadata
@@ -25,11 +27,11 @@ from streambus_client.errors import ClientError, ConnectionLostError
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
-    from streambus_client._aio._pool import AsyncConnectionPool
-    from streambus_client._aio._tasks import BackgroundTasks
+    from streambus_client._aio._driver import AsyncRunner
     from streambus_client._network.operations import LeaderCheck
     from streambus_client._producer.core import ProducerCore
     from streambus_client._producer.sender import Callbacks, CallResult, ProduceCall
+    from streambus_client._producer.transactions import TransactionCore
     from streambus_protocol import ProduceResponse
 
 _ERROR_BACKOFF_S = 0.5
@@ -41,26 +43,24 @@ class AsyncBackgroundSender:
 
     Args:
         core: the producer's state machine, which decides what to send and performs no I/O.
-        pool: the connections for batches, separate from those for single sends and metadata.
-        tasks: the client's tasks.
-        run_operation: the function that performs the I/O of an operation, such as a metadata
-            refresh.
+        runner: the producer's runner.
+
+    Attributes:
+        batch_completed: notified when batches have completed, which also makes room in the buffer.
     """
 
-    def __init__(
-        self,
-        core: ProducerCore,
-        pool: AsyncConnectionPool,
-        tasks: BackgroundTasks,
-        run_operation: Callable[[Any], Awaitable[Any]],
-    ) -> None:
+    def __init__(self, core: ProducerCore, runner: AsyncRunner) -> None:
         self._core = core
-        self._pool = pool
-        self._run_operation = run_operation
-        self._tasks = tasks
+        self._pool = AsyncConnectionPool(core.session, runner.tasks)  # only for batches
+        self._run_operation = runner.run
+        self._tasks = runner.tasks
         self._wakeups = core.sender.wakeups
-        self.space_available = Signal()
-        self.done = Signal()
+        self.batch_completed = Signal()
+        self._topics_to_refresh: set[str] = set()
+
+    def for_transactions(self, _transactions: TransactionCore) -> AsyncBackgroundSender:
+        """The sender for the records of transactions; tasks send them like any others."""
+        return self
 
     def start(self) -> None:
         """Start the maintenance task if it is not running; that task starts the sender tasks."""
@@ -73,6 +73,23 @@ class AsyncBackgroundSender:
             self._maintenance_step, self._run_loop, MAINTENANCE, self._maintenance_step
         )
         self._wakeups.wake_all()
+
+    def refresh(self, topic: str) -> None:
+        """Refresh a topic's metadata while its batches are still sent."""
+        self._topics_to_refresh.add(topic)
+        self._wakeups.wake_all()
+
+    async def flush(self, timeout_s: float | None) -> bool:
+        """Send all submitted records and wait for their outcomes; False on timeout."""
+        self._core.accumulator.close_all()
+        outcomes = [batch.outcome for batch in self._core.accumulator.pending()]
+        if outcomes:
+            self.start_or_wake()
+        return await wait_for_all(outcomes, self.batch_completed, timeout_s)
+
+    async def stop(self) -> None:
+        """Close the connections; the client then cancels the tasks."""
+        await self._pool.close()
 
     async def _run_loop(self, loop: LoopId, step: Callable[[Signal], Awaitable[None]]) -> None:
         """Repeat a step until the client closes; if a step fails, fail all pending futures."""
@@ -111,7 +128,8 @@ class AsyncBackgroundSender:
         sender = self._core.sender
         now = self._core.session.clock()
         callbacks = sender.expire(now)
-        topics = sender.topics_without_leader(now)
+        topics = sorted({*sender.topics_without_leader(now), *self._topics_to_refresh})
+        self._topics_to_refresh.clear()
         needs_sequencer = sender.needs_sequencer(now)
         for node in sender.ready_nodes(now):
             self._tasks.ensure_running(node, self._run_loop, node, partial(self._send_step, node))
@@ -202,6 +220,5 @@ class AsyncBackgroundSender:
 
     def _notify_completed(self, callbacks: Callbacks) -> None:
         """Wake all waiters, then run the callbacks."""
-        self.space_available.notify()
-        self.done.notify()
+        self.batch_completed.notify()
         run_callbacks(callbacks)

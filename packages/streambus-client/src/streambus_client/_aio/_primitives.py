@@ -17,12 +17,17 @@ from streambus_client._arguments import check_function
 
 if TYPE_CHECKING:
     import threading
+    from random import Random
 
 F = TypeVar("F")
 
 IS_ASYNC = True
 WorkerFailure = Exception
 """The exceptions that a worker passes to ``run``; the others cancel the worker."""
+UnshieldedCancellation = asyncio.CancelledError
+"""The cancellation that passes through `shielded`."""
+Mutex = anyio.Lock
+shielded = partial(anyio.CancelScope, shield=True)
 check_callback = partial(check_function, awaited=True)
 checkpoint = anyio.lowlevel.checkpoint
 checkpoint_if_cancelled = anyio.lowlevel.checkpoint_if_cancelled
@@ -44,6 +49,16 @@ async def resolve(result: Any) -> object:
         if worker is None or worker.cancelling():
             raise
         raise RuntimeError("the handler awaited something that was cancelled") from error
+
+
+def process_random(injected: Random) -> Random:
+    """A source of jitter; the injected one, so that simulations repeat."""
+    return injected
+
+
+def blocked_thread() -> int | None:
+    """The thread that a wait would block; a task blocks none."""
+    return None
 
 
 def caller_id() -> int:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, overload
 
-from streambus_client._aio._producer_io import AsyncSendingClient
+from streambus_client._aio._producer_shell import AsyncProducerShell
 from streambus_client._arguments import topic_name, validate_timeout
 from streambus_client._group.transaction_input import select_input
 from streambus_client._options import (
@@ -37,7 +37,7 @@ if TYPE_CHECKING:
     )
 
 
-class AsyncProducer(AsyncSendingClient):
+class AsyncProducer(AsyncProducerShell):
     """Writes records to topics. For the tasks of one event loop.
 
     ``send`` waits for the acknowledgement; tasks that send at the same time share a connection.

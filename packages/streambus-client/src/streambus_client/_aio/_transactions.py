@@ -2,18 +2,21 @@
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import logging
-import weakref
 from functools import partial
 from typing import TYPE_CHECKING, Any, Self, overload
 
-import anyio
-
 from streambus_client._aio._member import AsyncMemberClient
-from streambus_client._aio._primitives import counted
-from streambus_client._aio._producer_io import AsyncSendingClient
+from streambus_client._aio._primitives import (
+    IS_ASYNC,
+    Mutex,
+    UnshieldedCancellation,
+    blocked_thread,
+    counted,
+    shielded,
+)
+from streambus_client._aio._producer_shell import AsyncProducerShell
 from streambus_client._aio._signal import Signal
 from streambus_client._callbacks import run_callbacks
 from streambus_client._group.dead_letters import (
@@ -32,8 +35,8 @@ from streambus_client._producer.transactions import (
 )
 from streambus_client.errors import (
     ClientClosedError,
-    ClientError,
     InvalidArgumentError,
+    OtherProcessError,
     RecordTooLargeError,
     TransactionAbortedError,
     TransactionStateError,
@@ -43,6 +46,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from types import TracebackType
 
+    from streambus_client._aio._producer_io import AsyncSendingClient
     from streambus_client._codecs.topic import Topic
     from streambus_client._group.core import GroupCore
     from streambus_client._group.workers import Task
@@ -52,7 +56,7 @@ _log = logging.getLogger("streambus_client")
 _NOT_BEGUN = "has not begun: use it in an `async with` block"
 
 
-class AsyncTransactionClient(AsyncSendingClient):
+class AsyncTransactionClient(AsyncProducerShell):
     """Sends the records of one producer's transactions.
 
     Args:
@@ -60,35 +64,61 @@ class AsyncTransactionClient(AsyncSendingClient):
     """
 
     def __init__(self, producer: AsyncSendingClient) -> None:
-        super().__init__(producer._session.options, transactional_options(producer._options))
-        self.transactions = TransactionCore(
-            self._session, self._core, producer._options.delivery_timeout_s
-        )
+        self._delivery_timeout_s = producer._options.delivery_timeout_s
+        super().__init__(producer._client_options, transactional_options(producer._options))
+        self._plain_sends = producer._plain_sends
 
-    def __del__(self) -> None:
-        """Skip the warning about an unclosed client, because the owning producer emits it."""
+    def _init_process_state(self) -> None:
+        super()._init_process_state()
+        self.transactions = TransactionCore(self._session, self._core, self._delivery_timeout_s)
+        self._background = self._background.for_transactions(self.transactions)
+
+    if IS_ASYNC:
+
+        def __del__(self) -> None:
+            """Skip the warning about an unclosed client, because the owning producer emits it."""
+
+    async def _shutdown(self) -> None:
+        """Abort any open transaction before closing, so that it does not block consumers."""
+        self._closing = True
+        try:
+            with self._lock:
+                for ticket in self.transactions.turns.tickets():
+                    assert isinstance(ticket, Signal)
+                    ticket.notify()
+            if self.transactions.is_open:
+                await self.abort()
+        except UnshieldedCancellation:
+            await self.abort()
+            raise
+        finally:
+            await super()._shutdown()
 
     async def _wait_for_space(self, size_bytes: int) -> None:
-        if not self._core.accumulator.has_room(size_bytes):
+        with self._lock:
             self._core.accumulator.close_all()  # the buffer is full: send the held batches
         await super()._wait_for_space(size_bytes)
 
-    async def take_turn(self, ticket: Signal, *, nested: bool) -> None:
+    async def take_turn(self, ticket: Signal) -> None:
         """Wait until the earlier transactions have ended; ``pass_turn`` must follow."""
         turns = self.transactions.turns
-        turns.join(ticket, nested=nested)
-        if turns.first() is not ticket and not await ticket.wait(turns.timeout_s):
+        with self._lock:
+            turns.join(ticket, nested=self._plain_sends.in_block(), thread=blocked_thread())
+        if not await ticket.wait_for(
+            lambda: turns.first() is ticket or self._closing, turns.timeout_s
+        ):
             raise turns.timeout_error()
-        self._check_open()
+        self._check_accepting()
 
     def pass_turn(self, ticket: Signal) -> None:
-        """End a transaction or its wait, and wake the next transaction."""
+        """End a transaction or its wait, and wake the next transaction. Idempotent."""
         turns = self.transactions.turns
-        if turns.first() is ticket and self.transactions.is_open:
-            self.transactions.reset()
-        turns.leave(ticket)
-        if isinstance(following := turns.first(), Signal):
-            following.notify()
+        with self._lock:
+            if turns.first() is ticket and self.transactions.is_open:
+                self.transactions.reset()
+            turns.leave(ticket)
+            if isinstance(following := turns.first(), Signal):
+                following.notify()
 
     async def commit(
         self, consumer: AsyncMemberClient | None, consumption: TransactionInput | None
@@ -98,13 +128,15 @@ class AsyncTransactionClient(AsyncSendingClient):
         Raises:
             ClientError: the commit failed, or its outcome is unknown.
         """
-        deadline = self.transactions.deadline()
+        with self._lock:
+            deadline = self.transactions.deadline()
         await self._flush(None)
         consumed = NO_OFFSETS
         if consumer is not None and consumption is not None:
-            await consumer._run(consumption.block_commits())
-            consumed = consumption.offsets(has_output=self.transactions.has_written)
-        self._check_open()
+            await consumer._runner.run(consumption.block_commits())
+            with consumer._lock:
+                consumed = consumption.offsets(has_output=self.transactions.has_written)
+        self._check_accepting()
         try:
             await self._run(self.transactions.commit(consumed, deadline))
         except ClientClosedError as error:
@@ -112,33 +144,12 @@ class AsyncTransactionClient(AsyncSendingClient):
 
     async def abort(self) -> None:
         """Drop the unsent records, and abort the sent ones."""
-        callbacks = self._core.abandon(TransactionStateError("the transaction was aborted"))
-        self._background.done.notify()
-        self._background.space_available.notify()
+        with self._lock:
+            callbacks = self._core.abandon(TransactionStateError("the transaction was aborted"))
+        self._background.batch_completed.notify()
         run_callbacks(callbacks)
-        if self._closed:
-            return
-        try:
-            await self._run(self.transactions.abort())
-        except asyncio.CancelledError:
-            # asyncio's cancellation bypasses anyio's shield. An open transaction blocks readers.
-            with contextlib.suppress(ClientClosedError):
-                await self._run(self.transactions.abort())
-            raise
-
-    async def _shutdown(self) -> None:
-        """Abort any open transaction before closing, so that it does not block consumers."""
-        try:
-            if self.transactions.is_open:
-                with contextlib.suppress(ClientError), anyio.CancelScope(shield=True):
-                    await self.abort()
-        finally:
-            try:
-                await super()._shutdown()
-            finally:
-                for ticket in self.transactions.turns.tickets():
-                    assert isinstance(ticket, Signal)
-                    ticket.notify()
+        with contextlib.suppress(ClientClosedError, OtherProcessError), shielded():
+            await self._runner.run(self.transactions.abort())
 
 
 class AsyncTransaction:
@@ -149,51 +160,84 @@ class AsyncTransaction:
             unknown.
     """
 
-    def __init__(
+    if IS_ASYNC:
+
+        def __init__(
+            self,
+            producer: AsyncSendingClient,
+            client: AsyncTransactionClient,
+            consumer: AsyncMemberClient | None,
+            consume: Callable[[GroupCore], TransactionInput] = TransactionInput,
+        ) -> None:
+            self._producer = producer  # if it were garbage collected, it would close the client
+            self._prepare(client, consumer, consume)
+
+        def _check_awaited(self) -> None:
+            if self._calls > self._returns:
+                raise TransactionStateError(
+                    "the transaction is aborted, because a `send` was not awaited, or another task "
+                    "was still sending: await each send within the block"
+                )
+
+    else:
+
+        def __init__(
+            self,
+            client: AsyncTransactionClient,
+            consumer: AsyncMemberClient | None,
+            consume: Callable[[GroupCore], TransactionInput] = TransactionInput,
+        ) -> None:
+            self._prepare(client, consumer, consume)
+
+    def _prepare(
         self,
-        producer: AsyncSendingClient,
         client: AsyncTransactionClient,
         consumer: AsyncMemberClient | None,
-        consume: Callable[[GroupCore], TransactionInput] = TransactionInput,
+        consume: Callable[[GroupCore], TransactionInput],
     ) -> None:
         if consumer is not None and not isinstance(consumer, AsyncMemberClient):
             raise InvalidArgumentError(
                 "consumer", f"is {consumer!r}; use an AsyncConsumer of a group"
             )
         self.committed: bool | None = None
-        self._producer = producer
         self._client = client
         self._consumer = consumer
         self._consume = consume
         self._consumption: TransactionInput | None = None
-        self._state = _NOT_BEGUN
-        self._ticket = Signal()
-        self._calls = 0  # of `send`, awaited or not
+        self._core = client.transactions
+        self._thread: int | None = None
+        self._state = _NOT_BEGUN  # why `send` is refused; empty within the block
+        self._ticket = Signal(client._lock)
+        self._calls = 0  # of `send`
         self._returns = 0  # calls of `send` that have returned or raised
+        self._is_active = False  # whether the client's open transaction is this one
+        self._decided = False  # whether its commit or abort has finished
 
     async def __aenter__(self) -> Self:
         client, consumer = self._client, self._consumer
-        self._producer._check_open()
+        if IS_ASYNC:
+            self._producer._check_open()
         client._check_open()
-        if self._state != _NOT_BEGUN:
+        if self._state != _NOT_BEGUN or self._ticket in self._core.turns.tickets():
             raise TransactionStateError("a transaction can only be used once: begin a new one")
         group = None if consumer is None else consumer._require_member().group
         if group is not None:
             check_may_wait(group, self._consume)
-        self._state = "is waiting for its turn"
         try:
-            await client.take_turn(self._ticket, nested=self._producer._plain_sends.in_block())
-            client.transactions.begin("" if group is None else group.options.group)
-            if group is not None:
-                self._consumption = self._consume(group)
-                self._consumption.begin()
+            await client.take_turn(self._ticket)
+            with client._lock:
+                self._is_active = True
+                self._core.begin("" if group is None else group.options.group)
+            if consumer is not None and group is not None:
+                with consumer._lock:
+                    self._consumption = self._consume(group)
+                    self._consumption.begin()
+            self._thread, self._state = blocked_thread(), ""
+            client._plain_sends.enter()
+            return self
         except BaseException:
-            self._state = _NOT_BEGUN
-            client.pass_turn(self._ticket)
+            await self._release()
             raise
-        self._state = ""
-        self._producer._plain_sends.enter()
-        return self
 
     @overload
     async def send(
@@ -240,12 +284,16 @@ class AsyncTransaction:
             InvalidArgumentError, RecordTooLargeError: the record is invalid, and was not added.
             TopicNotFoundError, PartitionNotFoundError, InvalidDelayError: the record was not added.
         """
+        if not IS_ASYNC:
+            self._calls += 1
         try:
             self._check()
             if type(topic) is not str or (key is not None and isinstance(key, str)):
                 topic, value, key = await self._client._encode(topic, value, key)
+                self._check()
             if delay_ms is not None:
                 headers = await self._client._delayed(topic, headers, delay_ms)
+                self._check()
             # Checked again after every wait: a late record would join the next transaction.
             await self._client._submit(
                 topic, value, key, partition, headers, timestamp_ms, self._check
@@ -253,16 +301,14 @@ class AsyncTransaction:
         finally:
             self._returns += 1
 
-    def _check_awaited(self) -> None:
-        if self._calls > self._returns:
-            raise TransactionStateError(
-                "the transaction is aborted, because a `send` was not awaited, or another task "
-                "was still sending: await each send within the block"
-            )
-
     def _check(self) -> None:
+        if self._core is not self._client.transactions:
+            raise OtherProcessError("the transaction was begun before the fork: the parent ends it")
         if self._state:
             raise TransactionStateError(f"this transaction {self._state}")
+        if not IS_ASYNC:  # noqa: SIM102 - the generator resolves whole statements
+            if self._thread != blocked_thread():
+                raise TransactionStateError("this transaction belongs to another thread")
 
     async def __aexit__(
         self,
@@ -270,39 +316,70 @@ class AsyncTransaction:
         exc: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
-        self._state = "has ended"
-        self._producer._plain_sends.leave()
         try:
-            if exc_type is not None:
-                await self._abort()
-                return
+            if self._core is self._client.transactions:  # after a fork the parent ends it
+                self._state = "has ended"
+                try:
+                    self._client._plain_sends.leave()  # the block's tasks may now wait for a turn
+                    if exc_type is None:
+                        await self._commit()
+                    else:
+                        await self._abort()
+                finally:
+                    await self._release()
+        except BaseException:  # a signal handler or a cancellation may have interrupted the release
             try:
+                await self._release()
+            finally:
+                self._client.pass_turn(self._ticket)
+            raise
+
+    async def _commit(self) -> None:
+        consumption = self._consumption
+        try:
+            if IS_ASYNC:
                 self._check_awaited()
-                await self._client.commit(self._consumer, self._consumption)
-            except BaseException as error:
-                await self._abort(error)
-                consumption = self._consumption
-                if consumption is None or not (consumption.redelivers and can_redeliver(error)):
-                    raise
-                _log.warning(
-                    "a transaction failed; its input records will be redelivered: %s", error
-                )
-            else:
-                self.committed = True
-                if self._consumption is not None:
-                    self._consumption.end(True, self._client._session.clock())
-        finally:
-            self._client.pass_turn(self._ticket)
+            await self._client.commit(self._consumer, consumption)
+            self.committed = self._decided = True
+        except BaseException as error:
+            await self._abort(error)
+            if consumption is None or not (consumption.redelivers and can_redeliver(error)):
+                raise
+            _log.warning("a transaction failed; its input records will be redelivered: %s", error)
+        else:
+            self._notify_consumer(self.committed)
 
     async def _abort(self, error: BaseException | None = None) -> None:
         """Try to abort the transaction; a commit that raised may already have taken effect."""
-        self.committed = None if self._client.transactions.may_be_committed(error) else False
+        self.committed = None if self._core.may_be_committed(error) else False
         try:
-            with contextlib.suppress(ClientClosedError), anyio.CancelScope(shield=True):
-                await self._client.abort()  # otherwise the coordinator aborts it
+            await self._client.abort()
+            self._decided = True
         finally:
-            if self._consumption is not None:
-                self._consumption.end(self.committed, self._client._session.clock())
+            self._notify_consumer(self.committed)
+
+    def _notify_consumer(self, committed: bool | None) -> None:
+        """Report the transaction's outcome to the consumer.
+
+        If the outcome is unknown (None), the consumer resumes at the coordinator's committed
+        offset.
+        """
+        consumption = self._consumption
+        if self._consumer is not None and consumption is not None:
+            with self._consumer._lock:
+                consumption.end(committed, self._client._session.clock())
+            self._consumption = None
+
+    async def _release(self) -> None:
+        """Release producer and consumer, even if a signal handler interrupted a step."""
+        client = self._client
+        if self._is_active:
+            client._plain_sends.leave()
+            self._notify_consumer(None)
+            if not self._decided:
+                await client.abort()
+            self._is_active = False
+        client.pass_turn(self._ticket)
 
 
 def new_transaction(
@@ -311,14 +388,20 @@ def new_transaction(
     consume: Callable[[GroupCore], TransactionInput],
 ) -> AsyncTransaction:
     """Create a transaction; the first call also creates the client that sends its records."""
-    if producer._transaction_client is None:
-        producer._transaction_client = AsyncTransactionClient(producer)
-    client = producer._transaction_client
+    with producer._lock:
+        if not IS_ASYNC:
+            producer._check_open()
+        if producer._transaction_client is None:
+            producer._transaction_client = AsyncTransactionClient(producer)
+        client = producer._transaction_client
     assert isinstance(client, AsyncTransactionClient)
-    return AsyncTransaction(producer, client, consumer, consume)
+    if IS_ASYNC:
+        return AsyncTransaction(producer, client, consumer, consume)
+    else:  # noqa: RET505 - the generator keeps one branch
+        return AsyncTransaction(client, consumer, consume)
 
 
-class AsyncDeadLetterProducer(AsyncSendingClient):
+class AsyncDeadLetterProducer(AsyncProducerShell):
     """Sends records whose retries are exhausted to the dead letter topic.
 
     Args:
@@ -327,11 +410,10 @@ class AsyncDeadLetterProducer(AsyncSendingClient):
     """
 
     def __init__(self, consumer: AsyncMemberClient, topic: str) -> None:
-        super().__init__(consumer._session.options, dead_letter_options())
-        self._consumer: AsyncMemberClient = weakref.proxy(consumer)
-        self._group = consumer._require_member().group
+        super().__init__(consumer._client_options, dead_letter_options())
+        self._consumer = consumer
         self._topic = topic
-        self._transaction_lock = anyio.Lock()
+        self._transaction_lock = Mutex()
 
     async def dead_letter(self, task: Task, error: BaseException) -> None:
         """Write the record to the dead letter topic and commit its offset, atomically.
@@ -340,10 +422,14 @@ class AsyncDeadLetterProducer(AsyncSendingClient):
             ClientError: the write failed; the record will be redelivered.
         """
         consumer = self._consumer
-        forms = dead_letter_forms(task.record, self._group.options.group, task.failures, error)
+        member = consumer._require_member()
+        forms = dead_letter_forms(task.record, member.group.options.group, task.failures, error)
         consume = partial(DeadLetterInput, task=task)
         async with self._transaction_lock:
-            while self._group.membership.owns(task.claim):
+            while True:
+                with consumer._lock:
+                    if not member.group.membership.owns(task.claim):
+                        return
                 try:
                     async with new_transaction(self, consumer, consume) as transaction:
                         key, value, headers, codec = forms[0]

@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from streambus_client._aio._primitives import resolve
+from streambus_client._aio._primitives import IS_ASYNC, resolve
 from streambus_client._aio._producer_io import AsyncSendingClient
 from streambus_client._aio._transactions import AsyncTransaction, new_transaction
 from streambus_client._group.retries import ATTEMPT
@@ -51,7 +51,8 @@ class AsyncTransformer:
         except ClientError as error:
             core.on_commit_failed(error)
         finally:
-            core.end(self._clock(), committed=bool(transaction.committed))
+            with self._consumer._lock:
+                core.end(self._clock(), committed=bool(transaction.committed))
         failure = core.pop_error(first)
         return bool(transaction.committed) if failure is None else failure
 
@@ -69,6 +70,8 @@ class AsyncTransformer:
                 return
             if result is not None:
                 reject_result(result)
-            transaction._check_awaited()
-            task = self._core.on_handled(task, self._clock())
+            if IS_ASYNC:
+                transaction._check_awaited()
+            with self._consumer._lock:
+                task = self._core.on_handled(task, self._clock())
             record = try_decode(self._consumer._decoder, task)

@@ -13,6 +13,7 @@ take long: connecting, large requests, overdue responses, failures and callbacks
 
 from __future__ import annotations
 
+import contextlib
 import logging
 import math
 import os
@@ -22,6 +23,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from streambus_client._blocking import _finalizers
+from streambus_client._blocking._futures import wait_for_all
 from streambus_client._blocking._io_loop import (
     ROUND_S_MAX,
     Steps,
@@ -38,7 +40,7 @@ from streambus_client._producer.encoding import encode_pending
 from streambus_client._producer.pacer import Pacer
 from streambus_client._producer.sender import is_acknowledged
 from streambus_client._producer.wakeups import MAINTENANCE, LoopId
-from streambus_client.errors import ClientError
+from streambus_client.errors import ClientClosedError, ClientError
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -46,6 +48,7 @@ if TYPE_CHECKING:
     from streambus_client._blocking._driver import Runner
     from streambus_client._producer.core import ProducerCore
     from streambus_client._producer.sender import Callbacks, CallResult, ProduceCall
+    from streambus_client._producer.transactions import TransactionCore
 
     _Work = ProduceExchange | Callbacks | None
     """The work that the I/O loop returns to a sender thread."""
@@ -89,6 +92,10 @@ class BackgroundSender:
 
     # --- Called by the producer -------------------------------------------------------------------
 
+    def for_transactions(self, transactions: TransactionCore) -> BackgroundSender:
+        """The sender for the records of transactions, which replaces this one."""
+        return _TransactionBackground(self._core, self._runner, transactions)
+
     def start(self) -> None:
         """Start the maintenance thread if it is not running; it starts the sender threads."""
         if MAINTENANCE not in self._wakeups.alarms:
@@ -113,7 +120,7 @@ class BackgroundSender:
             outcomes = [batch.outcome for batch in self._core.accumulator.pending()]
         if outcomes:
             self.start_or_wake()
-        return self.batch_completed.wait_for(lambda: all(each.done for each in outcomes), timeout_s)
+        return wait_for_all(outcomes, self.batch_completed, timeout_s)
 
     def stop(self) -> None:
         """Stop all threads. The pool is already closed, so no thread is waiting for a broker.
@@ -403,3 +410,38 @@ class BackgroundSender:
         """Wake all waiters, then run the callbacks without the lock."""
         self.batch_completed.notify()
         run_callbacks(callbacks)
+
+
+class _TransactionBackground(BackgroundSender):
+    """The threads that send the records of transactions.
+
+    A short transaction wakes no thread: the committing thread sends its batches. The threads wake
+    by themselves to send batches that were held for too long.
+    """
+
+    def __init__(self, core: ProducerCore, runner: Runner, transactions: TransactionCore) -> None:
+        super().__init__(core, runner)
+        self._transactions = transactions
+
+    def flush(self, timeout_s: float | None) -> bool:
+        """Flush, sending from the calling thread if all due batches go to one leader.
+
+        If an exception interrupts the request, the sender may never learn its outcome. This is safe
+        because the exception aborts the transaction, which fails all pending batches.
+        """
+        sender = self._core.sender
+        with self._lock:
+            self._core.accumulator.close_all()
+            now = monotonic()
+            nodes = sender.ready_nodes(now)
+            call = sender.take(nodes.pop(), now) if len(nodes) == 1 else None
+        if call is not None:
+            exchange = ProduceExchange(self._core, self._runner, call)
+            self._notify_completed(self._report(call, self._deliver(exchange)))
+        return super().flush(timeout_s)
+
+    def finish(self, deadline: float) -> None:
+        """Abort an open transaction: it would hold up readers until its timeout."""
+        if self._transactions.is_open and monotonic() < deadline:
+            with contextlib.suppress(ClientClosedError):
+                self._runner.run(self._transactions.abort())

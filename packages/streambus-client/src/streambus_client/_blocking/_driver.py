@@ -163,7 +163,13 @@ class Client:
 
     def close(self) -> None:
         """Close the connections. Idempotent. Later calls raise ``ClientClosedError``."""
+        self._shutdown()
+
+    def _shutdown(self) -> None:
         self._closed = True
+        self._close_resources()
+
+    def _close_resources(self) -> None:
         self._pool.close()
         self._runner.discovery.stop()
 

@@ -39,15 +39,12 @@ class Heartbeats:
 
     Attributes:
         group: the state that the threads share with the program.
-        lock: guards ``group``.
-        run: executes an operation in the calling thread.
     """
 
     def __init__(self, runner: Runner, core: ConsumerCore, options: GroupOptions) -> None:
         # Include the process id in member ids, because forked children share the random seed.
         random, process = runner.session.options.random, os.getpid()
         self.group = GroupCore(core, options, lambda: f"{process:x}-{random.getrandbits(64):016x}")
-        self.lock, self.run = runner.lock, runner.run
         self._runner = runner
         self._changed = Signal(runner.lock)
         self._closing = threading.Event()

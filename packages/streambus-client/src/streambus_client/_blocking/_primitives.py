@@ -4,13 +4,21 @@ from __future__ import annotations
 
 import threading
 import time
+from contextlib import nullcontext
+from random import Random, SystemRandom
+from typing import TypeVar
 
 from streambus_client._arguments import check_function
 
+F = TypeVar("F")
 _LOCK_RETRY_S = 0.0002
 
 WorkerFailure = BaseException
 """The exceptions that a worker passes to ``run``."""
+UnshieldedCancellation = ()
+Mutex = threading.Lock
+shielded = nullcontext
+blocked_thread = threading.get_ident
 check_callback = check_function
 current_caller = caller_id = threading.current_thread
 
@@ -23,6 +31,16 @@ def acquire_contended(lock: threading.RLock) -> None:
     """
     while not lock.acquire(False):
         time.sleep(_LOCK_RETRY_S)
+
+
+def process_random(_injected: Random) -> Random:
+    """A source of jitter that forked children do not share."""
+    return SystemRandom()
+
+
+def counted(method: F) -> F:
+    """Leave a method as it is: a blocking call always runs, and so counts itself."""
+    return method
 
 
 def resolve(result: object) -> object:

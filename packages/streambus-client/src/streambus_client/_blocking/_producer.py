@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, overload
 
 from streambus_client._arguments import topic_name, validate_timeout
-from streambus_client._blocking._producer_io import SendingClient
+from streambus_client._blocking._producer_shell import ProducerShell
 from streambus_client._group.transaction_input import select_input
 from streambus_client._options import (
     Acks,
@@ -40,7 +40,7 @@ if TYPE_CHECKING:
     )
 
 
-class Producer(SendingClient):
+class Producer(ProducerShell):
     """Writes records to topics. Thread-safe.
 
     ``send`` writes to its socket from the calling thread and waits for the acknowledgement.

@@ -170,7 +170,9 @@ class ProducerCore:
     def cached_partition_count(self, topic: str, partition: int | None) -> int:
         """A topic's partition count; 0 if its metadata has expired or lacks the named partition."""
         count, refresh_at, _ = self._routes.get(topic) or self._route(topic)
-        return count if (partition or 0) < count and self.session.clock() <= refresh_at else 0
+        now = self.session.clock()
+        is_fresh = now <= refresh_at or now <= self.fresh_until(topic)
+        return count if (partition or 0) < count and is_fresh else 0
 
     def _route(self, topic: str) -> _Route:
         count = self.session.cluster.partition_count(topic) or 0

@@ -253,10 +253,10 @@ class TransactionCore:
 
     def reset(self) -> None:
         """Reset the state after the transaction, whatever its outcome."""
-        self.is_open = False
         if self.has_written:
             self._ended_s = self._session.clock()
         self._core.pop_unobserved()
+        self.is_open = False  # last, so that an interrupted reset is repeated
 
     @property
     def has_written(self) -> bool:

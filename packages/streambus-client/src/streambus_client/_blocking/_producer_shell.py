@@ -1,0 +1,308 @@
+"""The parts of a producer that are specific to threads: the fast path of ``send``, and forks."""
+
+from __future__ import annotations
+
+import _thread
+import contextlib
+import math
+import time
+from typing import TYPE_CHECKING, Any
+
+from streambus_client._arguments import (
+    header_bytes,
+    validate_headers,
+    validate_partition,
+    validate_timestamp,
+)
+from streambus_client._blocking._fast_send import FastPath, FastPaths
+from streambus_client._blocking._producer_io import SendingClient
+from streambus_client._blocking._signal import is_lock_owned
+from streambus_client._clock import monotonic
+from streambus_client._network.metadata import STALE_METADATA_CODES
+from streambus_client._network.operations import (
+    OVERDUE_S,
+    response_timeout_s,
+)
+from streambus_client._producer.core import (
+    RECORD_BYTES_MAX,
+    new_sequencer,
+    produce_error_code,
+    send_idempotent,
+    send_one,
+    too_large,
+    validate_record,
+)
+from streambus_client._producer.encoding import encode_record
+from streambus_client._producer.idempotence import SEQUENCE_CODES
+from streambus_client._tracing import frame_context
+from streambus_client._types import RecordMetadata
+from streambus_client.errors import (
+    BrokerError,
+    ClientError,
+    ConnectionLostError,
+    PartitionNotFoundError,
+    RequestTimedOutError,
+    error_for,
+)
+from streambus_protocol import FRAME_BYTES_MAX, NO_PRODUCER, ApiKey
+
+if TYPE_CHECKING:
+    from streambus_client._arguments import FlatHeaders
+    from streambus_client._blocking._connection import BlockingConnection
+    from streambus_client._blocking._finalizers import Threads
+    from streambus_client._producer.idempotence import Sequencer
+    from streambus_client._types import HeadersLike
+    from streambus_protocol import ProducerStamp
+
+_new_tuple = tuple.__new__
+
+
+class ProducerShell(SendingClient):
+    """Completes the generated producer: ``send`` writes to a socket from the calling thread."""
+
+    def _init_process_state(self) -> None:
+        super()._init_process_state()
+        repeatable = self._options.repeatable
+        self._response_timeout_s = response_timeout_s(
+            self._session.options, 0, repeatable=repeatable
+        )
+        checks_leader = self._options.retries_max != 0
+        self._overdue_s = min(OVERDUE_S if checks_leader else math.inf, self._response_timeout_s)
+        self._fast_paths = FastPaths(self._runner, self._core)
+
+    def _threads(self) -> Threads:
+        return self._background
+
+    def _reset_after_fork(self) -> None:
+        """After a fork: the parent alone sends the records submitted before it."""
+        core = self._core
+        super()._reset_after_fork()
+        core.discard_after_fork()
+
+    def _check_open(self) -> None:
+        self._check_accepting()
+
+    def _close(self, timeout: float | None) -> None:
+        mid_transaction = self._transaction_client is not None and is_lock_owned(
+            self._transaction_client._lock
+        )
+        if mid_transaction or is_lock_owned(self._lock) or self._background.in_background_thread():
+            # Close in another thread: the interrupted call or running callback must return first.
+            _thread.start_new_thread(self._close_in_thread, (timeout,))
+            return
+        super()._close(timeout)
+
+    def _close_in_thread(self, timeout: float | None) -> None:
+        with contextlib.suppress(ClientError):  # futures and the log report failures
+            self._close(timeout)
+
+    def _send_record(
+        self,
+        topic: str,
+        value: bytes | None,
+        key: bytes | None,
+        partition: int | None,
+        headers: HeadersLike | None,
+        timestamp_ms: int | None,
+    ) -> RecordMetadata:
+        timestamp_ms = self._now_ms() if timestamp_ms is None else validate_timestamp(timestamp_ms)
+        flat_headers = validate_headers(headers) if headers else None
+        fast_paths = self._fast_paths
+        fast_path = None
+        if partition is not None:
+            partition = validate_partition(partition)
+        elif type(topic) is str:
+            fast_path = fast_paths.single_partition.get(topic)
+        if fast_path is None or monotonic() >= fast_paths.expire_at:
+            validate_record(topic, value, key, headers)
+            self._check_open()
+            fast_path = fast_paths.find(topic, key, partition)
+        try:
+            if self._options.idempotent:
+                offset = self._send_idempotent(fast_path, value, key, flat_headers, timestamp_ms)
+            else:
+                offset = self._send_fast_path(
+                    fast_path, value, key, flat_headers, timestamp_ms, None
+                )
+        except PartitionNotFoundError:
+            count = self._session.cluster.partition_count(topic)
+            if partition is not None or count is None or fast_path.where.partition < count:
+                raise
+            # The topic was re-created with fewer partitions: choose among those.
+            return self._send_record(topic, value, key, None, headers, timestamp_ms)
+        sent: RecordMetadata = _new_tuple(
+            RecordMetadata, (topic, fast_path.where.partition, offset, timestamp_ms)
+        )
+        return sent
+
+    def _send_idempotent(
+        self,
+        fast_path: FastPath,
+        value: bytes | None,
+        key: bytes | None,
+        headers: FlatHeaders | None,
+        timestamp_ms: int,
+    ) -> int:
+        """Send a record idempotently, under a producer id that no other thread is using."""
+        try:
+            sequencer = self._sequencers.pop()
+        except IndexError:
+            deadline = self._deadline(self._options.delivery_timeout_s)
+            sequencer = self._run(new_sequencer(self._session, deadline))
+        try:
+            offset = self._send_fast_path(fast_path, value, key, headers, timestamp_ms, sequencer)
+        except BaseException:
+            sequencer.bump_epoch(fast_path.where)
+            self._release_sequencer(sequencer)
+            raise
+        self._release_sequencer(sequencer)
+        return offset
+
+    def _send_fast_path(
+        self,
+        fast_path: FastPath,
+        value: bytes | None,
+        key: bytes | None,
+        headers: FlatHeaders | None,
+        timestamp_ms: int,
+        sequencer: Sequencer | None,
+    ) -> int:
+        """Send on the fast path; take the general path if that does not succeed at once."""
+        codec = self._options.codec
+        stamp: ProducerStamp | None = None
+        connection = None if self._submitted else self._fast_paths.connection(fast_path)
+        if connection is not None:
+            try:
+                if sequencer is not None:
+                    stamp = sequencer.assign_sequence(fast_path.where, 1)
+                number, template = stamp or NO_PRODUCER, fast_path.template
+                correlation_id = connection.core.next_id()
+                if headers or codec:
+                    batch = encode_record(value, key, headers, timestamp_ms, codec, number)
+                    frame = template.frame(correlation_id, batch, frame_context.get())
+                else:
+                    frame = template.record_frame(correlation_id, value, key, timestamp_ms, number)
+                if len(frame) > FRAME_BYTES_MAX:
+                    raise too_large(fast_path.where.topic, len(frame))
+                if len(frame) > connection.core.frame_bytes_max:
+                    raise connection.core.too_large(frame)
+            except BaseException:  # return the connection, which a stored traceback would pin
+                fast_path.idle.append(connection)
+                raise
+            try:
+                offset = self._exchange(fast_path, connection, frame, correlation_id)
+            except BrokerError as error:
+                if sequencer is None or error.code not in SEQUENCE_CODES:
+                    raise
+                # This was the first attempt, so the batch is not in the log.
+                sequencer.on_rejected(fast_path.where, error.code)
+                offset = stamp = None
+            if offset is not None:
+                return offset
+        return self._send_slow_path(fast_path, value, key, headers, timestamp_ms, sequencer, stamp)
+
+    def _exchange(
+        self, fast_path: FastPath, connection: BlockingConnection, frame: bytes, correlation_id: int
+    ) -> int | None:
+        """Send a batch on its fast path; None if it has to be retried on the general path.
+
+        Raises:
+            ClientError: the broker returned a non-retriable error, or the send failed and retries
+                are disabled.
+        """
+        pool = self._fast_paths.pool
+        try:
+            if self._options.acks == 0:
+                connection.send_bytes(frame)
+                pool.release(connection)
+                return -1
+            data = connection.exchange(frame, self._overdue_s)
+            if data is not None:
+                offset = fast_path.template.read_offset(data, correlation_id)
+                if offset is not None:
+                    pool.release(connection)
+                    return offset
+            connection.core.expect(correlation_id, ApiKey.PRODUCE)
+            if data is not None:
+                response = connection.read_response_rest(
+                    data, correlation_id, self._response_timeout_s
+                )
+                pool.release(connection)
+        except ClientError as error:
+            if isinstance(error, ConnectionLostError | RequestTimedOutError):
+                pool.record_failure(fast_path.address, error)
+            self._handle_send_error(error, fast_path)
+            return None
+        if data is None:
+            try:
+                response = self._fast_paths.wait_for_overdue(
+                    fast_path, connection, correlation_id, self._response_timeout_s
+                )
+            except ClientError as error:
+                self._handle_send_error(error, fast_path)
+                return None
+        if response.error is not None:
+            self._handle_send_error(response.error, fast_path)
+            return None
+        code, detail = produce_error_code(response.message)
+        if not code:
+            time.sleep(response.message.throttle_ms / 1000)  # over the user's quota
+            found: int = response.message.partitions[0].base_offset
+            return found
+        self._handle_send_error(error_for(code, str(fast_path.where), detail or ""), fast_path)
+        return None
+
+    def _handle_send_error(self, error: ClientError, fast_path: FastPath) -> None:
+        with self._lock:
+            self._fast_paths.clear()
+            if error.code in STALE_METADATA_CODES:
+                self._session.cluster.invalidate(fast_path.where.topic)
+                return  # the general path confirms the error
+            self._session.cluster.mark_stale(fast_path.where.topic)
+        if not error.retriable or self._options.retries_max == 0:
+            raise error
+
+    def _send_slow_path(
+        self,
+        fast_path: FastPath,
+        value: bytes | None,
+        key: bytes | None,
+        headers: FlatHeaders | None,
+        timestamp_ms: int,
+        sequencer: Sequencer | None,
+        stamp: ProducerStamp | None,
+    ) -> int:
+        """Send a record on the slow path, which handles retries and ordering.
+
+        If the partition has pending submitted records, this record is sent after them.
+
+        A record that already has a sequence number is retried with the same number.
+        """
+        where = fast_path.where
+        if stamp is None:  # the fast path has not checked the record's size
+            size_bytes, _ = validate_record(where.topic, value, key, None)
+            size_bytes += header_bytes(headers) if headers else 0
+            if size_bytes > RECORD_BYTES_MAX:
+                raise too_large(where.topic, size_bytes)
+        with self._lock:
+            has_queued = self._core.accumulator.has_batches(where)
+            self._submitted = not self._core.accumulator.empty
+        if has_queued and stamp is None:
+            pairs: Any = headers and list(zip(headers[::2], headers[1::2], strict=True))
+            future = self._submit(
+                where.topic,
+                value,
+                key,
+                where.partition,
+                pairs,
+                timestamp_ms,
+                has_trace_context=True,
+            )
+            return future.result().offset
+        self._check_open()
+        record = self._single_record(where, value, key, headers, timestamp_ms, fast_path.topic_id)
+        if sequencer is None:
+            operation = send_one(self._session, record)
+        else:
+            operation = send_idempotent(self._session, record, sequencer, stamp)
+        return self._run(operation)
