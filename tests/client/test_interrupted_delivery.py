@@ -34,10 +34,10 @@ class Reader:
         self.seen = [each.offset for each in await maybe_await(self.consumer.poll(1, timeout=30))]
 
     def runs(self, frame):
-        """Whether a frame is part of `read`, other than a request for metadata or offsets."""
+        """Whether a frame is part of `read`, other than a finalizer or a lookup request."""
         for each, _ in walk_stack(frame):
-            if each.f_code.co_name in ("_read_until_error", "_run"):
-                return each.f_code.co_name != "_run"
+            if each.f_code.co_name in ("_read_until_error", "_run", "__del__"):
+                return each.f_code.co_name == "_read_until_error"
         return False
 
     def receive(self, item):
