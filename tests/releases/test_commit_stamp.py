@@ -14,6 +14,16 @@ PROGRAMS = {
     "migrate": "from streambus_migrate.cli import main; main()",
     "broker": "import runpy; runpy.run_module('streambus_broker', run_name='__main__')",
 }
+HEALTH = """
+from streambus_broker import EmbeddedBroker
+from streambus_client import Admin
+from streambus_protocol import HealthRequest
+from tests.broker.raw import RawClient
+
+with EmbeddedBroker() as bus, RawClient(bus.address) as earlier_client, Admin(bus.address) as admin:
+    (health,) = admin.health()
+    print(earlier_client.call(HealthRequest(), 1).release, health.release, health.commit)
+"""
 
 
 def commit_all(folder):
@@ -75,7 +85,10 @@ def test_a_git_archive_keeps_the_commit(source, tmp_path):
     commit = commit_all(source)
     run("git", "archive", "-o", tmp_path / "source.tar", "HEAD", cwd=source)
     run("tar", "-xf", "source.tar", cwd=tmp_path)
-    assert_shows(commit, tmp_path / "packages/streambus-broker")
+    broker = tmp_path / "packages/streambus-broker"
+    assert_shows(commit, broker)
+    reported = run("env", f"PYTHONPATH={ROOT}", sys.executable, "-c", HEALTH, cwd=broker / "src")
+    assert reported.split() == [current(), current(), commit]
 
 
 def test_a_copy_knows_only_the_commit_that_it_is_given(source, tmp_path):

@@ -75,8 +75,8 @@ class StatusReporter:
         """The response to HEALTH."""
         live, ready, uptime_ms, components = self._health()
         parts = tuple(ComponentHealth(*each) for each in components)
-        release = f"{__version__}+{COMMIT}" if COMMIT else __version__
-        return HealthResponse(self._node.config.node_id, live, ready, uptime_ms, parts, release)
+        node_id = self._node.config.node_id
+        return HealthResponse(node_id, live, ready, uptime_ms, parts, __version__, COMMIT)
 
     def report(
         self, request: BrokerStatusRequest

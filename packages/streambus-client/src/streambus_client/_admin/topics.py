@@ -273,7 +273,6 @@ def broker_health(session: Session, deadline: float) -> Operation[list[BrokerHea
             lost = ComponentStatus("connection", "failed", str(error))
             healths.append(BrokerHealth(broker.node_id, False, False, 0, (lost,), circuit))
             continue
-        release, _, commit = response.release.partition("+")
         healths.append(
             BrokerHealth(
                 node_id=response.broker_id,
@@ -285,8 +284,8 @@ def broker_health(session: Session, deadline: float) -> Operation[list[BrokerHea
                     for part in response.components
                 ),
                 circuit=circuit,
-                release=release,
-                commit=commit,
+                release=response.release,
+                commit=response.commit,
             )
         )
     return healths

@@ -309,7 +309,7 @@ def _failures(
 def _components(facts: ClusterFacts, statuses: _Statuses) -> Iterator[BrokerHealth]:
     for node, (health, *_) in statuses.items():
         parts = tuple(ComponentStatus(e.name, e.status, e.reason or "") for e in health.components)
-        release, _, commit = health.release.partition("+")
+        release, commit = health.release, health.commit
         yield BrokerHealth(
             node, health.live, health.ready, health.uptime_ms, parts, release=release, commit=commit
         )

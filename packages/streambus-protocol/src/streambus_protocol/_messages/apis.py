@@ -138,7 +138,7 @@ APIS: dict[int, Api] = {
         Api(ApiKey.DELETE_TOPICS, 0, 1, m.DeleteTopicsRequest, m.DeleteTopicsResponse),
         Api(ApiKey.ALTER_TOPICS, 0, 1, m.AlterTopicsRequest, m.AlterTopicsResponse),
         Api(ApiKey.DESCRIBE_TOPICS, 0, 1, m.DescribeTopicsRequest, m.DescribeTopicsResponse),
-        Api(ApiKey.HEALTH, 0, 1, m.HealthRequest, m.HealthResponse),
+        Api(ApiKey.HEALTH, 0, 2, m.HealthRequest, m.HealthResponse),
         Api(ApiKey.INIT_PRODUCER_ID, 0, 0, cm.InitProducerIdRequest, cm.InitProducerIdResponse),
         Api(
             ApiKey.OFFSET_FOR_LEADER_EPOCH,

@@ -397,7 +397,7 @@ class ComponentHealth(NamedTuple):
 
 
 class HealthResponse(NamedTuple):
-    """The health of each of a broker's components; ``release`` is ``VERSION[+COMMIT]``."""
+    """The health of each of a broker's components, with its version and its build's commit."""
 
     broker_id: Int32
     live: bool
@@ -405,3 +405,4 @@ class HealthResponse(NamedTuple):
     uptime_ms: Int64
     components: tuple[ComponentHealth, ...]
     release: Annotated[str, Since(1)] = ""
+    commit: Annotated[str, Since(2)] = ""
