@@ -17,7 +17,9 @@ from datetime import UTC, datetime
 
 from packaging.version import Version
 
-from streambus_broker.controller.commands import LEVEL_MAX, LEVEL_MIN
+from streambus_broker.config.features import Feature
+from streambus_broker.config.scoped import SETTING_LEVELS
+from streambus_broker.controller.commands import LEVEL_MAX, LEVEL_MIN, introduced_in
 from tests.releases import archive, new_names, recording
 from tools import ROOT, chart_files, version_numbers, versions_document
 
@@ -34,6 +36,15 @@ def changelog_for(text: str, version: str, date: str) -> str:
     return text.replace(UNRELEASED, f"\n## {version} - {date}\n")
 
 
+def level_sizes() -> list[list[int]]:
+    """For each level from 1, the number of its features, commands and fields, and settings."""
+    features, settings = [each.level for each in Feature], list(SETTING_LEVELS.values())
+    return [
+        [features.count(level), len(introduced_in(level)), settings.count(level)]
+        for level in range(1, LEVEL_MAX + 1)
+    ]
+
+
 def prepare(version: str) -> None:
     """Write all files of a version, or exit with the reason."""
     releases = json.loads(versions_document.RELEASES.read_text("utf-8"))
@@ -48,7 +59,8 @@ def prepare(version: str) -> None:
     texts = version_numbers.changes(version)
     texts[CHANGELOG] = changelog_for(CHANGELOG.read_text("utf-8"), version, date)
     if is_release:
-        releases.insert(0, {"version": version, "date": date, "levels": [LEVEL_MIN, LEVEL_MAX]})
+        levels = {"levels": [LEVEL_MIN, LEVEL_MAX], "level_sizes": level_sizes()}
+        releases.insert(0, {"version": version, "date": date, **levels})
         texts[versions_document.RELEASES] = "[\n" + ",\n".join(map(json.dumps, releases)) + "\n]\n"
     generated = [versions_document.DOCUMENT, *map(chart_files.FOLDER.joinpath, chart_files.files())]
     before = {file: file.read_bytes() for file in [*texts, *generated, new_names.FILE]}

@@ -2,22 +2,18 @@
 
 from __future__ import annotations
 
+import json
 from dataclasses import fields
 
-from streambus_broker.config.features import Feature
-from streambus_broker.config.scoped import SETTING_LEVELS
 from streambus_broker.controller import commands
 from streambus_broker.controller.commands import KINDS, LEVEL_OF
+from tools import release, versions_document
 
 FIELDS_OF_LEVEL_1 = {
     1: 1, 2: 11, 3: 2, 4: 2, 5: 2, 6: 1, 7: 6, 8: 1, 9: 2, 10: 2, 11: 1, 12: 2, 13: 2, 14: 1, 15: 1,
     16: 2, 17: 3, 18: 3, 20: 6, 21: 5, 22: 2, 23: 3, 24: 2, 25: 2, 40: 4, 41: 1, 42: 5, 43: 4,
 }  # fmt: skip
 """Kind of a command → how many fields brokers of level 1 know. Never changed."""
-RELEASED_LEVELS = {
-    1: (0, 28, 13), 2: (7, 14, 0), 3: (8, 11, 0), 4: (1, 3, 0), 5: (10, 6, 15), 6: (2, 0, 11),
-}  # fmt: skip
-"""Level → how many features, commands with later fields, and settings it introduced."""
 
 
 def test_new_commands_and_fields_declare_cluster_version() -> None:
@@ -33,13 +29,12 @@ def test_new_commands_and_fields_declare_cluster_version() -> None:
 
 
 def test_released_levels_gain_nothing():
-    found = {
-        level: (
-            sum(each.level == level for each in Feature),
-            len(commands.introduced_in(level)),
-            list(SETTING_LEVELS.values()).count(level),
-        )
-        for level in RELEASED_LEVELS
-    }
-    assert found == RELEASED_LEVELS, f"additions need level {max(RELEASED_LEVELS) + 1}"
-    assert max(RELEASED_LEVELS) + 1 >= commands.LEVEL_MAX, "add the released level to the table"
+    for each in json.loads(versions_document.RELEASES.read_text()):
+        if released := each.get("level_sizes"):
+            found = release.level_sizes()[: len(released)]
+            assert found == released, f"additions need a level above {len(released)}"
+
+
+def test_unreleased_features_share_one_level():
+    latest = json.loads(versions_document.RELEASES.read_text())[0]
+    assert commands.LEVEL_MAX - len(latest["level_sizes"]) in (0, 1)
