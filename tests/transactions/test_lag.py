@@ -5,6 +5,7 @@ import asyncio
 import pytest
 
 from streambus_broker.http.metrics.groups import group_metrics
+from streambus_broker.log.producer_snapshots import store_mark
 from streambus_broker.network.steps import run_to_completion
 from streambus_broker.testing import SimulatedCluster
 from streambus_client import AsyncAdmin, AsyncProducer, TopicPartition
@@ -30,7 +31,7 @@ def test_clients_and_metrics_count_only_records(restart):
             for node_id in cluster.machines if restart else ():
                 node = cluster.machines[node_id].broker.node
                 for log in node.logs.values():
-                    node.store.snapshot_producers(log)  # so the start replays no batch
+                    store_mark(node.store.tree, log)  # so the start replays no batch
                 cluster.kill(node_id)
                 cluster.start(node_id)
                 await asyncio.sleep(5)

@@ -71,13 +71,9 @@ def test_follower_ends_with_a_prefix_of_the_leaders_log(
     assert end >= len(common), "what both have was truncated"
 
 
-@given(logs, st.integers(0, 20))
-def test_deleting_the_head_keeps_the_remainder(log: list[int], offset: int) -> None:
-    offset = min(offset, len(log))
+@given(logs)
+def test_epochs_survive_encoding(log: list[int]) -> None:
     known = epochs_of(log)
-    known.truncate_from_start(offset)
-    for after in range(offset + 1, len(log) + 1):
-        assert known.epoch_before(after) == log[after - 1]
     assert LeaderEpochs.decode(known.encode()).starts == known.starts
 
 

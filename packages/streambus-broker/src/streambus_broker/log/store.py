@@ -40,7 +40,6 @@ from streambus_broker.log.partition import NO_TIMESTAMP
 from streambus_broker.log.producer_snapshots import (
     load_producer_snapshot,
     replay_producer_state,
-    store_mark,
     update_producer_state,
 )
 from streambus_broker.log.tail import TailCache
@@ -183,15 +182,6 @@ class LogStore:
         if snapshot_offset < log.next_offset:
             replay_producer_state(self.tree, log, snapshot_offset)
         log.marked_offset = snapshot_offset
-
-    def snapshot_producers(self, log: PartitionLog) -> None:
-        """Write a producer state snapshot, if the log has grown since the last snapshot.
-
-        Raises:
-            StorageError: The previous snapshot stays in effect.
-        """
-        if log.marked_offset != log.next_offset:
-            store_mark(self.tree, log)
 
     def drop(self, partition_ids: Sequence[int]) -> int:
         """Delete all records of partitions; return the write's sequence number."""

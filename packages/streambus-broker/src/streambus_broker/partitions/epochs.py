@@ -123,14 +123,6 @@ class LeaderEpochs:
             result.assign(epoch, start if start < offset <= stop else offset)
         return result
 
-    def truncate_from_start(self, offset: int) -> None:
-        """Drop the epochs before ``offset``. The epoch that spans it now starts there."""
-        index = bisect_right(self.starts, offset) - 1
-        if index > 0:
-            del self.starts[:index], self.epochs[:index]
-        if self.starts and self.starts[0] < offset:
-            self.starts[0] = offset
-
     def encode(self) -> bytes:
         """Encode the epochs, to be stored beside the log."""
         packed: bytes = msgpack.packb([self.epochs, self.starts])

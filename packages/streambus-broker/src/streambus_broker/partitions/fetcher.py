@@ -465,10 +465,6 @@ class Fetchers:
             replica.partition_id, self._node.loop.time(), _FOLLOWER_READ_TIMEOUT_S
         )
 
-    def partition_counts(self) -> dict[int, int]:
-        """Return the number of partitions replicated from each leader, by broker id."""
-        return {leader: len(each.session.partitions) for leader, each in self._fetchers.items()}
-
     def follow(self, replica: Replica) -> None:
         """Follow the replica's current leader, if that is another broker."""
         leader = replica.fetches_from
