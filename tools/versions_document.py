@@ -26,7 +26,7 @@ Generated from the code; do not edit by hand. See also [Upgrading](../operations
 
 ## Compatible releases
 
-The cluster version, or *level*, determines which commands and formats brokers use. A broker can
+The *cluster level* determines which commands and formats brokers use. A broker can
 join only if its release supports that level. A rollback is therefore possible until the upgrade is
 finalized, except to 0.1.0. **Skip 0.2.0**: it deletes the records of a single broker of 0.1.0.
 

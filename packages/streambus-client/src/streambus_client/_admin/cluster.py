@@ -52,9 +52,9 @@ class ClusterMember:
         metadata_lag: how many metadata log entries it is behind; -1 if unknown.
         pending: a pending change of its role, and what that change waits for.
         replaced_by: the broker that replaces it; -1 for none.
-        level_min: the oldest cluster version that its release supports; -1 if the controller does
+        level_min: the oldest cluster level that its release supports; -1 if the controller does
             not report it.
-        level_max: the newest cluster version that its release supports.
+        level_max: the newest cluster level that its release supports.
     """
 
     node_id: int
@@ -103,7 +103,7 @@ class ClusterDescription:
         applied: the index of the last metadata log entry that the controller has applied.
         partition_count: the number of partitions in all topics.
         troubles: partitions that need attention, a thousand at most.
-        level: the cluster version, which gates commands and formats; -1 if the controller does not
+        level: the cluster level, which gates commands and formats; -1 if the controller does not
             report it.
     """
 

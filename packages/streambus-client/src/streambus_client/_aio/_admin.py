@@ -449,7 +449,7 @@ class AsyncAdmin(AsyncClient):
             settings: ``default_replication_factor``, ``default_partitions``, a topic default such
                 as ``default_retention_ms``, ``replication_throttle_bytes_per_s`` or
                 ``finalize_upgrade_after_ms``; a value of None restores each broker's own setting.
-                ``level``, the cluster version, can only be raised.
+                ``level``, the cluster level, can only be raised.
 
         Raises:
             InvalidSettingError: a setting is unknown or out of range.

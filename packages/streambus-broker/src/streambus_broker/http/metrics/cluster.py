@@ -35,11 +35,11 @@ def cluster_metrics(broker: BrokerView) -> Iterator[Metric]:
     yield _gauge("raft_term", "Term of the metadata quorum.", status.term)
     yield _gauge("raft_commit_index", "Committed metadata entries.", status.commit)
     yield _gauge("raft_applied_index", "Metadata entries applied.", node.state.index)
-    level = "Cluster version: gates the commands and formats that brokers may use."
+    level = "Cluster level: gates the commands and formats that brokers may use."
     yield _gauge("cluster_level", level, node.state.cluster.level)
     yield _gauge(
         "cluster_level_possible",
-        "The cluster version that `streambus cluster upgrade --finalize` can reach.",
+        "The cluster level that `streambus cluster upgrade --finalize` can reach.",
         highest_supported(node.state),
     )
     states = Counter(member_state(each) for each in node.state.brokers.values())

@@ -263,7 +263,7 @@ class KafkaGroups:
             RefusedError: Another broker could not take the group over; clients retry.
         """
         if self._node.state.cluster.level < (needed := Feature.MIXED_GROUPS.level):
-            detail = f"members of both group protocols need cluster version {needed}"
+            detail = f"members of both group protocols need cluster level {needed}"
             raise RefusedError(ErrorCode.OFFSET_NOT_AVAILABLE, detail)
 
     def upgrade(self, group: KafkaGroup) -> KafkaGroup:
