@@ -346,3 +346,16 @@ def test_transactions_do_not_name_a_hidden_topic(site):
     site.permit("monitor", deny=["all topic payroll"])
     assert not served(site, routes)
     site.admin.abort_transaction(transaction)
+
+
+@pytest.mark.parametrize("key", ["flush_ms", "retention_ms"])
+@pytest.mark.parametrize("grant", ["operate", "monitor", "manage *"])
+def test_a_topic_default_needs_operate_on_every_route(site, key, grant):
+    change = {f"default_{key}": None}
+    routes = [
+        native(p.AlterClusterRequest(change)),
+        native(p.AlterSettingsRequest("broker", "", change, False)),
+        change_config(KAFKA_BROKER, "", "log.flush.interval.ms", "5"),
+    ]
+    site.permit(grant)
+    assert [ask(site) for _, ask in routes] == [grant == "operate"] * len(routes)
