@@ -124,9 +124,8 @@ async def restore_cluster(
     saved.load(plan.metadata)
     newest, newest_ms = await _latest_restore_point(repository, plan)
     skip_ids(saved, newest, (await admin.cluster()).cluster_id, (now_ms - newest_ms) // 1000)
-    if (
-        saved.cluster.level >= Feature.TRUNCATIONS.level
-    ):  # running consumers may commit lost offsets
+    if saved.cluster.level >= Feature.TRUNCATIONS.level:
+        # Running consumers may commit lost offsets.
         ends = {
             partition_id: part.end.end_offset
             for partition_id, part in plan.parts.items()

@@ -317,8 +317,8 @@ class ProduceCall(OrderedCall):
         now_ms = node.arrival_ms()
         if (
             header.max_timestamp_ms > now_ms + _AHEAD_MS_MAX
-            and node.state.cluster.level
-            >= Feature.EXTENDED_SETTINGS.level  # below, the limit could not be lifted
+            # Below this level, the limit could not be lifted.
+            and node.state.cluster.level >= Feature.EXTENDED_SETTINGS.level
             and node.settings.is_unset(log.topic, _AHEAD_KEY)
         ):
             settings = settings.overridden({_AHEAD_KEY: _AHEAD_MS_MAX})

@@ -121,9 +121,8 @@ class ConfigEntries:
             for key, built_in in BUILT_IN.items()
             if node.settings.defaults[key] != built_in and DEFAULT_PREFIX + key not in self._shared
         }
-        if (
-            node.state.cluster.level < Feature.EXTENDED_SETTINGS.level
-        ):  # Kafka's default is not enforced yet
+        if node.state.cluster.level < Feature.EXTENDED_SETTINGS.level:
+            # Kafka's default is not enforced yet.
             self._static[DEFAULT_PREFIX + "timestamp_after_ms_max"] = -1
         self._unset = {
             name: _entry(TOPIC, each, self._broker_synonyms(each.synonym))
