@@ -160,6 +160,8 @@ class AsyncTransaction:
             unknown.
     """
 
+    committed: bool | None = None
+
     if IS_ASYNC:
 
         def __init__(
@@ -199,7 +201,6 @@ class AsyncTransaction:
             raise InvalidArgumentError(
                 "consumer", f"is {consumer!r}; use an AsyncConsumer of a group"
             )
-        self.committed: bool | None = None
         self._client = client
         self._consumer = consumer
         self._consume = consume

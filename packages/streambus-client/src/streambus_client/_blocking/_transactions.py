@@ -153,6 +153,8 @@ class Transaction:
             unknown.
     """
 
+    committed: bool | None = None
+
     def __init__(
         self,
         client: TransactionClient,
@@ -169,7 +171,6 @@ class Transaction:
     ) -> None:
         if consumer is not None and not isinstance(consumer, MemberClient):
             raise InvalidArgumentError("consumer", f"is {consumer!r}; use a Consumer of a group")
-        self.committed: bool | None = None
         self._client = client
         self._consumer = consumer
         self._consume = consume
