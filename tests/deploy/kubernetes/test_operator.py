@@ -310,7 +310,7 @@ def test_a_bad_image_stops_one_broker_and_an_upgrade_replaces_all(site: Site) ->
     site.reaches("Waiting: the pod of broker")
     assert images().count(MISSING_IMAGE) == 1
     site.follow("Upgrade")
-    assert images() == ["streambus:0.2.0"] * 3
+    assert images() == ["streambus:NEW_VERSION"] * 3
     sizes = {
         each["spec"]["resources"]["requests"]["storage"] for each in site.ours(CLAIMS).values()
     }
