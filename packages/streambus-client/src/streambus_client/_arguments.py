@@ -71,6 +71,8 @@ def validate_partition(value: Any) -> int:
     Raises:
         InvalidArgumentError: the value is not a non-negative integer.
     """
+    if type(value) is int and 0 <= value <= INT_32_MAX:
+        return value
     return validate_int("partition", value, 0, INT_32_MAX)
 
 

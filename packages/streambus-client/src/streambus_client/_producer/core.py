@@ -214,11 +214,13 @@ class ProducerCore:
             return None
         if partition is None:
             number = self.partitioner.partition(topic, key, count)
-            where = partitions.get(number) or partitions.setdefault(
-                number, TopicPartition(topic, number)
-            )
+        elif partition < count:
+            number = partition
         else:
-            where = self.choose_partition(topic, key, partition, count)
+            raise no_partition(TopicPartition(topic, partition), count)
+        where = partitions.get(number) or partitions.setdefault(
+            number, TopicPartition(topic, number)
+        )
         added = accumulator.append(where, key, value, headers, timestamp_ms, size_bytes, now)
         batch, index = added
         if partition is not None:
