@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import signal
 from contextlib import AsyncExitStack, closing
+from itertools import islice
 
 import anyio
 import pytest
@@ -68,8 +69,31 @@ def test_metadata_in_use_is_refreshed_without_holding_batches(shell, address, ne
     run_on(shell, scenario)
 
 
-@both
-def test_poll_in_a_rebalance_callback_of_run_is_rejected(shell):
+@pytest.mark.parametrize("read", [lambda c: c.poll(1, timeout=WAIT_S_MAX), lambda c: islice(c, 1)])
+def test_blocking_rebalance_callback_of_run_may_read(read):
+    records = []
+
+    def handle(record):
+        records.append(record)
+        if record.offset == 9:
+            consumer.stop()
+
+    with GroupHarness() as stage:
+        with stage.member(on_assigned=lambda _: records.extend(read(consumer))) as consumer:
+            consumer.run(handle)
+        assert [each.offset for each in records] == list(range(10))
+        assert stage.committed() == {0: 10}
+
+
+def test_async_rebalance_callback_may_return_a_generator():
+    async def scenario(consumer):
+        assert (await take(consumer, 1))[0].offset == 0
+
+    with GroupHarness() as stage:
+        stage.run("asyncio", scenario, on_assigned=lambda assigned: (each for each in assigned))
+
+
+def test_async_poll_in_a_rebalance_callback_of_run_is_rejected():
     members = []
 
     async def scenario(consumer):
@@ -78,18 +102,17 @@ def test_poll_in_a_rebalance_callback_of_run_is_rejected(shell):
             await maybe_await(consumer.run(lambda _: consumer.stop()))
 
     with GroupHarness() as stage:
-        stage.run(shell, scenario, on_assigned=lambda _: members[0].poll(1))
+        stage.run("asyncio", scenario, on_assigned=lambda _: members[0].poll(1))
         assert not any(stage.committed().values())
 
 
-@both
-def test_rebalance_callback_that_returns_a_generator_is_rejected(shell):
+def test_blocking_rebalance_callback_that_returns_a_generator_is_rejected():
     async def scenario(consumer):
         with pytest.raises(InvalidArgumentError, match="is a generator"):
             await take(consumer, 1)
 
     with GroupHarness() as stage:
-        stage.run(shell, scenario, on_assigned=lambda assigned: (each for each in assigned))
+        stage.run("blocking", scenario, on_assigned=lambda assigned: (each for each in assigned))
 
 
 @both

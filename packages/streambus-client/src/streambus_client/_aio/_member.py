@@ -150,7 +150,8 @@ class AsyncMemberClient(AsyncFetchingClient):
         member = self._member
         if member is None:
             return await super()._poll(records_max, timeout)
-        self._check_not_running()
+        if IS_ASYNC:
+            self._check_not_running()
         take = partial(member.group.take, records_max)
         return await self._run_guarded(partial(self._poll_group, member, take, timeout)) or []
 
@@ -158,7 +159,8 @@ class AsyncMemberClient(AsyncFetchingClient):
         member = self._member
         if member is None:
             return await super()._next_columns(timeout)
-        self._check_not_running()
+        if IS_ASYNC:
+            self._check_not_running()
         take = member.group.take_columns
         return await self._run_guarded(
             partial(self._poll_group, member, take, timeout, stoppable=True)
@@ -269,7 +271,10 @@ class AsyncMemberClient(AsyncFetchingClient):
         in_call, self._in_call = self._in_call, False
         with renotify_if_interrupted(unreported, partitions):
             del unreported[:]
-            check_result("on_assigned or on_revoked", await resolve(call(partitions)))
+            if IS_ASYNC:  # released async consumers accept any result
+                await resolve(call(partitions))
+            else:
+                check_result("on_assigned or on_revoked", call(partitions))
         self._in_call = in_call
 
     def _check_not_running(self, *, allow_callbacks: bool = False) -> None:

@@ -21,7 +21,6 @@ from streambus_client._blocking._primitives import (
     caller_id,
     check_callback,
     current_caller,
-    resolve,
 )
 from streambus_client._blocking._signal import Signal
 from streambus_client._blocking._worker_loops import WorkerLoops, run_in_background
@@ -148,7 +147,6 @@ class MemberClient(FetchingClient):
         member = self._member
         if member is None:
             return super()._poll(records_max, timeout)
-        self._check_not_running()
         take = partial(member.group.take, records_max)
         return self._run_guarded(partial(self._poll_group, member, take, timeout)) or []
 
@@ -156,7 +154,6 @@ class MemberClient(FetchingClient):
         member = self._member
         if member is None:
             return super()._next_columns(timeout)
-        self._check_not_running()
         take = member.group.take_columns
         return self._run_guarded(partial(self._poll_group, member, take, timeout, stoppable=True))
 
@@ -259,7 +256,7 @@ class MemberClient(FetchingClient):
         in_call, self._in_call = self._in_call, False
         with renotify_if_interrupted(unreported, partitions):
             del unreported[:]
-            check_result("on_assigned or on_revoked", resolve(call(partitions)))
+            check_result("on_assigned or on_revoked", call(partitions))
         self._in_call = in_call
 
     def _check_not_running(self, *, allow_callbacks: bool = False) -> None:

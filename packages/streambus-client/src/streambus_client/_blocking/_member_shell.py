@@ -73,7 +73,6 @@ class MemberShell(MemberClient):
         self._on_loop_start()
         while True:
             member = self._require_member()
-            self._check_not_running()
             group, lock, clock = member.group, self._lock, monotonic
             fetcher = self._core.fetcher
             record = self._run_guarded(
