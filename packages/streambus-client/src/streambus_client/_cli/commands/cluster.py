@@ -436,14 +436,20 @@ def elect_unclean(
     confirm(f"Accept that acknowledged records of {where} may be lost?", yes=yes)
     with open_admin(brokers, timeout_s) as admin:
         election = admin.elect_leaders([where], unclean=True)
+        is_offline = (
+            not election.elected and admin.describe_topic(topic).partitions[partition].leader < 0
+        )
     if output is not Output.table:
         write_object(asdict(election), output)
     for warning in election.warnings:
         print_message(f"WARNING: {warning}")
     if election.elected:
         print_message(f"{where} has a leader again")
+    elif is_offline:
+        print_message(f"{where} has no live replica to elect; start one of its brokers")
+        raise typer.Exit(int(ExitCode.FAILED))
     else:
-        print_message(f"nothing is changed: {where} has a leader, or has no live replica")
+        print_message(f"nothing is changed: {where} has a leader")
 
 
 def _alter(node: int, action: MemberAction, outcome: str, output: Output, admin: Admin) -> None:
