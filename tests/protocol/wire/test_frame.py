@@ -65,10 +65,13 @@ def test_long_frame_allocates_no_object_per_byte() -> None:
     try:
         for index in range(len(frame) - 1):
             assert decoder.receive(frame[index : index + 1]) == []
-        held_bytes, _ = tracemalloc.get_traced_memory()
+        snapshot = tracemalloc.take_snapshot()
     finally:
         tracemalloc.stop()
-    assert held_bytes < 200_000
+    # Only the decoder and its input count: other threads of the test process allocate too.
+    files = (FrameDecoder.receive.__code__.co_filename, __file__)
+    held = snapshot.filter_traces([tracemalloc.Filter(True, each) for each in files])
+    assert 100_000 <= sum(each.size for each in held.traces) < 200_000
     assert decoder.receive(frame[-1:]) == [Frame(2, 1, 1, 7, bytes(100_000))]
 
 
