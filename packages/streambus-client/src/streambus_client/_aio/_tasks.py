@@ -11,7 +11,9 @@ import asyncio
 import contextlib
 import logging
 import sys
+import time
 from functools import partial
+from types import BuiltinFunctionType
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 import anyio
@@ -55,7 +57,11 @@ def _keep_ticking(loop: Any) -> None:
 
     The clock continues from its current reading, so that scheduled timers stay valid.
     """
-    if getattr(loop.time, "__func__", None) is asyncio.BaseEventLoop.time:
+    if getattr(loop.time, "__func__", None) is not asyncio.BaseEventLoop.time:
+        return
+    if isinstance(time.monotonic, BuiltinFunctionType):  # not frozen yet: the clocks agree
+        loop.time = monotonic
+    else:
         offset_s = loop.time() - monotonic()
         loop.time = lambda: monotonic() + offset_s
 
