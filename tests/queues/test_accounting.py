@@ -87,7 +87,7 @@ class Run:
         await self.admin.alter_topic("t", config=dict.fromkeys(config))
 
     async def reset(self):
-        """Move to the end or to the start; the sum then begins anew."""
+        """Move to the end or to the start; the sum then restarts."""
         before, to_end = await self.check(), self.random.random() < 0.5
         found = await self.admin.offsets("t")
         starts = [each.latest if to_end else each.earliest for each in found]

@@ -96,7 +96,7 @@ class SettingsResolver:
         )
 
     def is_unset(self, topic: str, key: str) -> bool:
-        """Whether a topic's setting has its built-in value because nobody has chosen one."""
+        """Whether a topic's setting has its built-in value because none was configured."""
         record = self._state.topics.get(topic)
         return not (
             (record is not None and key in record.overrides)

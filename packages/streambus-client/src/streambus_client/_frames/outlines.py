@@ -15,7 +15,7 @@ Users store frames, so these forms of an outline never change:
                             the cell is the text of a "dict", "int", "date", ...; with its CRC-32
     "bytes", "date", ...    inside JSON text: the string is the text form of that type
 
-The cells decide what is written: an outline applies only as far as an edited cell still fits it.
+The cells take precedence: an outline applies only as far as an edited cell still fits it.
 The checksum tells edited text, which stays a string, from text that has only moved.
 """
 
