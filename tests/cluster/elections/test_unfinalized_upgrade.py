@@ -1,10 +1,11 @@
 """The election rule also holds while upgraded brokers still run at cluster level 2."""
 
 import asyncio
+from functools import partial
 
 import pytest
 
-from streambus_broker.controller.election import LogEnd, is_complete
+from streambus_broker.controller.election import NO_LEADER, LogEnd, is_complete
 from streambus_broker.testing import SimulatedCluster
 from streambus_storage.testing import SimulatedFileSystem
 from tests.cluster.elections import test_data_loss as data_loss
@@ -46,7 +47,25 @@ def test_a_truncated_leader_copies_its_records_back(all_lose_power, factor):
 
 
 def test_a_truncated_follower_does_not_lead():
-    truncated.test_a_follower_that_lost_a_record_does_not_succeed_its_dead_leader(0)
+    """If it leaves the ISR before the sound follower compares logs, that one needs the leader."""
+
+    async def program(cluster):
+        leader, short, sound = (await fill(cluster, 3)).replicas
+        for each in cluster.machines:
+            cluster.kill(each, power_loss=True)
+        truncated.lose_last_record(cluster, short)
+        cluster.start(short)
+        cluster.start(sound)
+        await asyncio.sleep(10)
+        record = truncated.partition(cluster, sound)
+        if record.leader != sound:
+            assert (record.leader, set(record.in_sync)) == (NO_LEADER, {leader, sound})
+            cluster.start(leader)
+        assert await read_all(cluster) == [b"first", LAST]
+        return record.leader == sound
+
+    elected = [each.run(partial(program, each)) for each in map(SimulatedCluster, range(8))]
+    assert any(elected), "the sound follower leads if it compares logs first"
 
 
 def test_a_truncated_log_waits_for_the_other_member():
