@@ -137,8 +137,8 @@ def signalled(
             place.append(f"{path[len(_HOME) :]}:{frame.f_lineno} ({kind})")
             handler()
 
-    def profile(frame: FrameType, event: str, _: Any) -> None:
-        if event == "c_return":
+    def profile(frame: FrameType, event: str, function: Any) -> None:
+        if event == "c_return" and function.__name__ != "__enter__":  # `with` makes no check there
             check(frame, "after a call")
 
     def trace(frame: FrameType, *_: Any) -> Any:

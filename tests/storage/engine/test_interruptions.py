@@ -40,9 +40,10 @@ def interrupted_at(moment: int, *, deeper: bool = False) -> Iterator[list[int]]:
     left = [moment]
 
     def look(frame: Any, event: str, argument: object) -> None:
-        del argument
         if event not in ("call", "c_return"):
             return
+        if event == "c_return" and argument.__name__ == "__enter__":
+            return  # Python 3.15 reports this event, but runs no handler before the block begins
         callers = (frame, frame.f_back) if deeper else (frame,)
         if any(each and f"/{PACKAGE}/" in each.f_code.co_filename for each in callers):
             left[0] -= 1
