@@ -51,6 +51,8 @@ class Feature(Enum):
     QUEUES = 6, "queues and Kafka's share groups"
     CHECKED_ABORTS = 6, "a coordinator checks epoch and partition of a forwarded Kafka abort"
 
+    LISTENERS = 7, "named listeners, each with its advertised address"
+
     def __init__(self, level: int, description: str) -> None:
         self.level = level
         self.description = description
