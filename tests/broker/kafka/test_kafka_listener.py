@@ -449,9 +449,9 @@ def test_native_client_on_the_wrong_port_is_closed(running: EmbeddedBroker) -> N
 # --- settings ------------------------------------------------------------------------------------
 
 
-def test_listener_is_disabled_by_default(tmp_path: Path) -> None:
+def test_there_is_no_separate_port_by_default(tmp_path: Path) -> None:
     with EmbeddedBroker(config_for(tmp_path)) as broker:
-        assert broker.kafka_address is None
+        assert broker.kafka_address == broker.address
 
 
 def test_kafka_clients_receive_the_advertised_address(tmp_path: Path) -> None:

@@ -34,6 +34,7 @@ from streambus_broker.errors import DataDirectoryError, RefusedError, StoredStat
 from streambus_broker.http.api_counters import ApiCounters
 from streambus_broker.http.history import History
 from streambus_broker.jobs import Jobs
+from streambus_broker.kafka.frontend import KafkaFrontend
 from streambus_broker.liveness.control import ControllerService
 from streambus_broker.liveness.defaults_reporter import REPORT_S, DefaultsReporter
 from streambus_broker.liveness.log_comparison import CHECK_INTERVAL_S as COMPARE_S
@@ -113,7 +114,8 @@ class Broker(BrokerAliases):
 
     Attributes:
         address: ``host:port`` for clients.
-        kafka_address: ``host:port`` for Kafka's clients; None if that listener is disabled.
+        kafka_address: ``host:port`` for Kafka's clients: `address`, unless they have a separate
+            port. None if they are not served.
         http_address: ``host:port`` for health and metrics; None if that listener is disabled.
         node: The partitions that this broker holds.
         quorum: The metadata quorum.
@@ -235,6 +237,14 @@ class Broker(BrokerAliases):
         with self._directory.errors(), self._translate_raft_errors():
             await self._create_components(server)
         stack.callback(self.schemas.close)
+        kafka = KafkaFrontend(
+            self.node,
+            self.pipeline,
+            self.coordinators,
+            self.queues,
+            propose=self.quorum.propose,
+            jobs=self.jobs,
+        )
         self.started_s = monotonic()
         self._started_steady_s = self.node.steady_s()
         self.address = await server.listen()
@@ -244,8 +254,7 @@ class Broker(BrokerAliases):
             listener, self.http_address = bind(config.http, "http")
             stack.callback(listener.close)
         self.node.advertised = split_address(config.advertise or self.address)
-        if config.kafka_listen not in ("", OFF):
-            await self._listen_for_kafka(server)
+        await self._listen_for_kafka(server, kafka)
         await stack.enter_async_context(self.jobs)
         self.serving = True
         with self._translate_raft_errors():
@@ -266,10 +275,8 @@ class Broker(BrokerAliases):
             partitions=len(self.node.logs),
             took_ms=round((perf_counter() - began_s) * 1000, 1),
         )
-        if self.kafka_address is not None:
-            from streambus_broker.kafka.growth import disconnect_on_growth  # imported only if used
-
-            self.jobs.supervise("announce_growth", lambda: disconnect_on_growth(self.node))
+        if config.has_kafka_port:
+            kafka.start()
         if listener is not None:
             self.history = History(self, self.jobs)
             self.jobs.supervise("http", lambda: self._serve_http(listener))
@@ -302,16 +309,17 @@ class Broker(BrokerAliases):
             event = f"the disk is full, so the next start will run crash recovery: {error}"
             self._logger.warning("stop", event, category="storage")
 
-    async def _listen_for_kafka(self, server: DataServer) -> None:
-        """Open the port for Kafka's clients."""
-        from streambus_broker.kafka.connection import KafkaConnection  # imported only if used
-        from streambus_broker.kafka.group.service import KafkaGroups
-
-        config, node, propose = self.config, self.node, self.quorum.propose
-        groups = KafkaGroups(node, self.coordinators, self.queues, propose)
-        connect = partial(KafkaConnection, node, self.pipeline, groups, propose)
-        self.kafka_address = await server.open_port(config.kafka_listen, "kafka_listen", connect)
-        node.kafka_advertised = split_address(config.kafka_advertise or self.kafka_address)
+    async def _listen_for_kafka(self, server: DataServer, kafka: KafkaFrontend) -> None:
+        """Choose the address for Kafka's clients, and open their separate port if there is one."""
+        config, node = self.config, self.node
+        if config.has_kafka_port:
+            connect = kafka.load()
+            self.kafka_address = await server.open_port(
+                config.kafka_listen, "kafka_listen", connect
+            )
+            node.kafka_advertised = split_address(config.kafka_advertise or self.kafka_address)
+        elif config.shares_ports:
+            self.kafka_address, node.kafka_advertised = self.address, node.advertised
 
     async def _create_components(self, server: DataServer) -> None:
         """Create the broker's stateful components, and the request pipeline that calls them."""

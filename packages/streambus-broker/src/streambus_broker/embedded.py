@@ -43,15 +43,16 @@ class EmbeddedBroker:
     Args:
         config: The broker's configuration. By default, ``data_dir`` is a temporary directory,
             ``listen`` is a free port, and ``http`` is disabled.
-        kafka: If ``config`` is omitted, also listen for Kafka clients, and create topics when they
-            are first used, as Kafka does.
+        kafka: If ``config`` is omitted, create topics when they are first used, as Kafka does, and
+            open a separate port for Kafka clients.
         log_stream: Where JSON log lines go; None disables logging.
         settings: If ``config`` is omitted, the settings to override, by name, as in
             ``EmbeddedBroker(auto_create_topics=True)``.
 
     Attributes:
         address: ``host:port`` for clients; empty while the broker is stopped.
-        kafka_address: ``host:port`` for Kafka's clients; None if that listener is disabled.
+        kafka_address: ``host:port`` for Kafka's clients: `address`, unless they have a separate
+            port. None if they are not served.
         http_address: ``host:port`` for health and metrics; None if that listener is disabled.
         broker: The broker itself, while it runs; its event loop runs in another thread.
 
@@ -152,10 +153,11 @@ class EmbeddedBroker:
 
     def restart(self) -> None:
         """Stop and start again with the same data, on the same ports."""
+        separate = self.kafka_address if self._active_config.has_kafka_port else None
         config = dataclasses.replace(
             self._active_config,
             listen=self.address,
-            kafka_listen=self.kafka_address or self._active_config.kafka_listen,
+            kafka_listen=separate or self._active_config.kafka_listen,
             http=self.http_address or self._active_config.http,
         )
         temporary, self._temporary = self._temporary, None

@@ -126,7 +126,7 @@ async def _serve(config: BrokerConfig, log_stream: TextIO) -> bool:
     async with Broker(config, doors=environment, log_stream=log_stream) as broker:
         # The first line on stdout tells scripts where the broker listens, as soon as it does.
         text = f"listening on {broker.address}\n"
-        if broker.kafka_address:
+        if config.has_kafka_port:
             text += f"listening for Kafka's clients on {broker.kafka_address}\n"
         with contextlib.suppress(OSError):  # a full or closed stream must not stop the broker
             os.write(sys.stdout.fileno(), text.encode())

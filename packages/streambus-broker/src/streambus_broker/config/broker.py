@@ -123,14 +123,18 @@ class BrokerConfig(ConfigAliases):
         check=check_optional_address,
     )
     kafka_listen: str = setting(
-        OFF,
-        "HOST:PORT for Kafka clients, or 'off'; port 0 picks a free port",
+        DefaultString(OFF),
+        "HOST:PORT of a separate port for Kafka clients; port 0 picks a free port; an explicit "
+        "'off' refuses Kafka clients on every port",
         check=check_optional_address,
     )
     kafka_advertise: str = setting(
         "",
         "HOST:PORT advertised to Kafka clients; empty means the bound kafka_listen address",
         check=check_optional_address,
+    )
+    kafka_shared_port: bool = setting(
+        True, "serve Kafka clients on the same ports as StreamBus's own clients"
     )
     kafka_sasl_plaintext: bool = setting(
         False,
@@ -535,6 +539,21 @@ class BrokerConfig(ConfigAliases):
     def large_request_bytes_max(self) -> int:
         """The limit for Kafka clients and imports: Kafka's default, unless the setting differs."""
         return 100 * MIB if self._is_default("request_bytes_max") else self.request_bytes_max
+
+    @property
+    def has_kafka_port(self) -> bool:
+        """Whether Kafka clients have a separate port."""
+        return self.kafka_listen not in ("", OFF)
+
+    @property
+    def is_kafka_off(self) -> bool:
+        """Whether ``kafka_listen`` was explicitly turned off."""
+        return self.kafka_listen == OFF and not isinstance(self.kafka_listen, DefaultString)
+
+    @property
+    def shares_ports(self) -> bool:
+        """Whether the native ports also serve Kafka clients."""
+        return self.kafka_shared_port and not self.is_kafka_off
 
     @property
     def has_default_address_limits(self) -> bool:

@@ -79,6 +79,8 @@ _FETCH_HEADS = frozenset(
     for version in range(_FETCH.version_min, _FETCH.version_max + 1)
 )
 _FETCH_APIS = (ApiKey.FETCH, ApiKey.QUEUE_FETCH)
+_REGISTRATION_POLL_S = 0.02
+_REGISTRATION_TICKS_MAX = 4  # then the client gets retriable errors, and tries other brokers
 _IN_FLIGHT_MAX = 100
 """The limit on in-flight requests per connection; reading pauses at this limit."""
 _ENTRIES_MAX = 100_000
@@ -261,6 +263,7 @@ class KafkaConnection(Connection):
         self, node: Node, pipeline: Pipeline, groups: KafkaGroups, propose: Propose
     ) -> None:
         super().__init__(node.server)
+        self.first_bytes, self.is_on_kafka_port = None, True
         self._groups = groups
         self._propose = propose
         self._node = node
@@ -279,18 +282,31 @@ class KafkaConnection(Connection):
     def data_received(self, data: bytes) -> None:
         """Decode the bytes, and serve every whole request."""
         self.record_read(len(data))
-        if not self.is_handshake_done and data[4:8] in _REQUEST_HEADS:
-            self.complete_handshake()  # some clients ask one broker for versions, then use all
+        if not self.is_handshake_done:
+            if data[4:8] in _REQUEST_HEADS:
+                self.complete_handshake()  # some clients ask one broker for versions, then use all
+            if not self._node.is_caught_up:
+                self.hold_requests()
+                self._await_registration()
         self.take(data)
         busy_poll = self.server.busy_poll
         busy_poll.last_ns = perf_counter_ns()
         if busy_poll.may_begin:
             busy_poll.begin()
 
+    def _await_registration(self) -> None:
+        """Delay the first request while a starting broker's metadata is incomplete, as in Kafka."""
+        is_late = self.server.tick - self.opened_tick >= _REGISTRATION_TICKS_MAX
+        if self._node.is_caught_up or is_late or self.transport.is_closing():
+            self.release_requests()
+        else:
+            self.server.loop.call_later(_REGISTRATION_POLL_S, self._await_registration)
+
     @property
     def accepts_secrets(self) -> bool:
         """Whether the client may log in by sending its password or token."""
-        return self.is_encrypted or self._node.config.kafka_sasl_plaintext
+        allows_plaintext = self.is_on_kafka_port and self._node.config.kafka_sasl_plaintext
+        return self.is_encrypted or allows_plaintext
 
     @property
     def is_backed_up(self) -> bool:

@@ -110,6 +110,19 @@ class ConnectionQuotas:
         self.open_count += 1
         return ""
 
+    def reclassify_as_kafka(self, address: str) -> None:
+        """Count a connection that was admitted as native as a Kafka connection from now on."""
+        if self.exempt_slots > 0:
+            quota = self._addresses[address]
+            quota.exempt_count += 1
+            quota.tokens += 1
+            self.exempt_slots -= 1
+
+    def has_kafka_clients(self, address: str) -> bool:
+        """Whether an address has Kafka connections that are exempt from its limits."""
+        quota = self._addresses.get(address)
+        return quota is not None and quota.exempt_count > 0
+
     def reserve(self, address: str) -> bool:
         """Try to admit an over-limit connection into a slot reserved for brokers.
 

@@ -6,6 +6,7 @@ Rules:
 - A handler is a plain function. It returns the response's frame, or None if there is none or if it
   comes later through `Connection.respond`. Responses may be sent out of order; the correlation id
   tells them apart.
+- A client whose first frame is Kafka's gets another connection object: see `network.detection`.
 - The first request is the handshake, followed by the login if the broker requires authentication.
   Before both are done, frames are limited to 64 KiB and nothing else is served.
 - The broker stops reading from a client that does not read its responses, and queues that client's
@@ -24,6 +25,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, cast
 
 from streambus_broker.clocks import perf_counter_ns
 from streambus_broker.errors import RefusedError
+from streambus_broker.network.detection import is_kafka
 from streambus_protocol import (
     ApiKey,
     ErrorCode,
@@ -153,10 +155,12 @@ class Connection(asyncio.Protocol):
         "expiry_tick",
         "fetch_fast_path",
         "fetch_session",
+        "first_bytes",
         "frame_began_tick",
         "has_session",
         "is_closed_by_broker",
         "is_handshake_done",
+        "is_on_kafka_port",
         "is_peer",
         "is_verifying_login",
         "keys",
@@ -184,6 +188,8 @@ class Connection(asyncio.Protocol):
         )  # cached permissions: see `requests.authorizer`
         self.is_closed_by_broker = False  # the broker has ended the connection, not the client
         self.is_handshake_done = False  # the handshake was done
+        self.first_bytes: bytes | None = b""  # None once the protocol is settled
+        self.is_on_kafka_port = False  # the client came through ``kafka_listen``
         self.is_peer = False  # the client is another broker
         self.ready = False  # the login is done too, or not needed
         self.login: Any = None  # the login in progress: see `requests.logins`
@@ -252,7 +258,20 @@ class Connection(asyncio.Protocol):
                         self._serve_single(route, correlation_id, data[_HEADER_BYTES:])
                         server.after_read()
                         return
-        self.take(data)
+        if self.first_bytes is None:
+            self.take(data)
+        else:
+            self._detect_protocol(self.first_bytes + data)
+
+    def _detect_protocol(self, data: bytes) -> None:
+        self.first_bytes = data
+        if self.is_held or (speaks_kafka := is_kafka(data)) is None:
+            return
+        if speaks_kafka:
+            self.server.adopt_kafka_client(self)
+        else:
+            self.first_bytes = None
+            self.take(data)
 
     def record_read(self, size: int) -> None:
         """Count received bytes, and yield to the event loop after a large burst."""

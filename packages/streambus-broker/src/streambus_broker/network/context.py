@@ -58,6 +58,7 @@ class ServerContext(Protocol[ConnectionT, TargetT]):
     audit: AuditLog | None
     steady_s: Callable[[], float]
     after_read: Callable[[], None]
+    adopt_kafka_client: Callable[[ConnectionT], None]
     slice_queue: asyncio.Lock
     due: list[Any]
     dirty: list[ConnectionT]

@@ -7,6 +7,7 @@ import socket
 from typing import TYPE_CHECKING
 
 from streambus_broker.network.connection import error_frame
+from streambus_broker.network.detection import is_kafka
 from streambus_broker.network.drain import drain_and_close
 from streambus_broker.network.tls_port import TlsPort
 from streambus_protocol import ApiKey, ErrorCode
@@ -21,6 +22,7 @@ if TYPE_CHECKING:
     from streambus_broker.security.credentials import Credentials
 
 _BUFFER_BYTES = 256 * 1024
+_KAFKA_WITHOUT_TLS = "a client connected without TLS: set its security.protocol to SSL or SASL_SSL"
 _TLS_REQUIRED = (
     "this port speaks TLS: set a profile or certificates in the client's security settings"
 )
@@ -38,6 +40,10 @@ class SharedBufferProtocol(asyncio.BufferedProtocol):
     def __init__(self, connection: Connection, buffer: memoryview) -> None:
         self._connection = connection
         self._buffer = buffer
+
+    def switch_to(self, connection: Connection) -> None:
+        """Pass all further events to another connection."""
+        self._connection = connection
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Pass the new transport to the wrapped connection."""
@@ -145,8 +151,9 @@ class SecurePort(TlsPort):
         if self._allows_plaintext:
             accepted.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             return self._connection(arrival)
+        if is_kafka(accepted.recv(_BUFFER_BYTES)):  # unread bytes would also reset the connection
+            raise ConnectionError(_KAFKA_WITHOUT_TLS)
         if self._is_native:  # send the error as the response to the client's first request
-            accepted.recv(_BUFFER_BYTES)  # unread bytes would turn the response into a reset
             code = ErrorCode.NOT_AUTHENTICATED
             accepted.send(error_frame(ApiKey.HANDSHAKE, 0, 1, code, _TLS_REQUIRED))
         return None

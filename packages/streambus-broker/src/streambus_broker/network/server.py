@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 from itertools import islice
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Any, Protocol, cast
 
 from streambus_broker.clocks import perf_counter_ns
 from streambus_broker.config.addresses import join_address, split_address
@@ -25,6 +25,7 @@ if TYPE_CHECKING:
 
     from streambus_broker.config.broker import BrokerConfig
     from streambus_broker.network.context import Tracer
+    from streambus_broker.network.secure_port import SharedBufferProtocol
     from streambus_broker.security.audit import AuditLog
     from streambus_broker.security.credentials import Credentials
     from streambus_broker.security.principal import Principal
@@ -63,6 +64,7 @@ class DataServer:
         coalescing: Serves heartbeats in batches while there are many.
         steady_s: A clock that advances even while the event loop is blocked.
         after_read: Called when the requests of one read are served.
+        adopt_kafka_client: Called with a connection whose first frame is a Kafka request.
         may_import: Whether a caller is authorized to import batches.
         on_closed: The callbacks for each connection that has ended.
         access_version: Raised whenever grants, ACLs or quotas may have changed. A cached result of
@@ -85,6 +87,7 @@ class DataServer:
         self.uses_fast_paths = True
         self.complete_fetches: Callable[[list[Any]], None] = list.clear
         self.after_read: Callable[[], None] = lambda: None
+        self.adopt_kafka_client: Callable[[Connection], None] = self._refuse_kafka_client
         self.on_closed: list[Callable[[Connection], None]] = []
         self.may_import: Callable[[Principal | None], bool] = lambda _: True
         self.handshake_bytes_max = config.handshake_request_bytes_max
@@ -210,6 +213,45 @@ class DataServer:
         self.accepted += 1
         self.connections[connection] = None
         connection.transport.set_write_buffer_limits(high=self.response_bytes_max)
+
+    def switch_protocol(self, old: Connection, new: Connection) -> None:
+        """Move a Kafka client on a shared port to ``new``, with its slot, identity and bytes."""
+        transport, data = old.transport, old.first_bytes or b""
+        if old not in self.connections or transport.is_closing():
+            return
+        if self.revoked_principal(old) is not None:
+            self.close_with_reason(old, "revoked", "its certificate was revoked")
+            return
+        if not old.exceeded_limit:
+            self.admission.reclassify_as_kafka(old.address)
+        elif self.admit(IncomingConnection(old.address), serves_brokers=False):
+            self._release_slot(old)  # it was reserved for brokers
+        else:
+            old.abort()
+            return
+        new.transport, new.address, new.is_on_kafka_port = transport, old.address, False
+        new.principal, new.expiry_tick = old.principal, old.expiry_tick
+        new.channel_binding = old.channel_binding
+        del self.connections[old]
+        self.connections[new] = None
+        if old.is_encrypted:
+            cast("SharedBufferProtocol", transport.get_protocol()).switch_to(new)
+        else:
+            transport.set_protocol(new)
+        self.bytes_in -= len(data)  # counted again below
+        new.data_received(data)
+        if old.is_held:
+            new.maybe_resume_reading()
+
+    def _refuse_kafka_client(self, connection: Connection) -> None:
+        config = self._config
+        remedies = [] if config.kafka_shared_port else ["set kafka_shared_port = true"]
+        if config.is_kafka_off:
+            remedies.append("remove kafka_listen = 'off'")
+        remedy = " and ".join(remedies)
+        if config.has_kafka_port:
+            remedy += f", or connect it to {config.kafka_advertise or config.kafka_listen}"
+        self.close_unsupported(connection, f"this port does not serve Kafka clients: {remedy}")
 
     def _authenticate_certificate(
         self, connection: Connection, certificate: Any, credentials: Credentials
@@ -508,6 +550,12 @@ class DataServer:
             self.coalescing.update_routes(self.routes.values())
             await self._sweep(self.tick)
 
+    def _needs_handshake(self, connection: Connection) -> bool:
+        """Whether the handshake timeout applies; Kafka clients may connect long before they ask."""
+        if connection.first_bytes == b"" and not connection.exceeded_limit:
+            return not self.admission.has_kafka_clients(connection.address)
+        return connection.needs_handshake
+
     async def _sweep(self, tick: int) -> None:
         """Close the connections that have timed out.
 
@@ -533,7 +581,7 @@ class DataServer:
                 else:
                     connection.expire_session()
             is_late = not connection.ready and tick - connection.opened_tick > handshake
-            if is_late and (connection.needs_handshake or self.requires_login(connection)):
+            if is_late and (self._needs_handshake(connection) or self.requires_login(connection)):
                 detail = (
                     "login timed out" if connection.is_handshake_done else "handshake timed out"
                 )

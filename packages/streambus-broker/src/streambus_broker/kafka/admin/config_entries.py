@@ -190,7 +190,9 @@ class ConfigEntries:
 
     def _broker_facts(self) -> Iterator[tuple[str, ConfigType, int | str | None]]:
         node, config = self._node, self._node.config
-        secured = "SASL_PLAINTEXT" if config.kafka_sasl_plaintext else "SASL_SSL"
+        listen = config.kafka_listen if config.has_kafka_port else config.listen
+        is_plain = config.has_kafka_port and config.kafka_sasl_plaintext
+        secured = "SASL_PLAINTEXT" if is_plain else "SASL_SSL"
         scheme = "PLAINTEXT" if node.server.credentials is None else secured
         host, port = node.kafka_advertised
         host = f"[{host}]" if ":" in host else host
@@ -202,7 +204,7 @@ class ConfigEntries:
         yield "broker.id", _INT, config.node_id
         yield "broker.rack", _STRING, config.rack or None
         yield "process.roles", _LIST, "broker,controller"
-        yield "listeners", _LIST, f"{scheme}://{config.kafka_listen}"
+        yield "listeners", _LIST, f"{scheme}://{listen}"
         yield "advertised.listeners", _LIST, f"{scheme}://{host}:{port}"
         yield "listener.security.protocol.map", _STRING, f"{scheme}:{scheme}"
         yield "authorizer.class.name", _STRING, "" if scheme == "PLAINTEXT" else "streambus"

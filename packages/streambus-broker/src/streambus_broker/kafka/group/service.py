@@ -159,7 +159,7 @@ class KafkaGroups:
             WeakKeyDictionary()
         )  # size after pruning
         self._patterns: dict[str, tuple[TopicCatalog, list[str]]] = {}
-        coordinators.on_loaded = self._load_groups
+        coordinators.on_loaded = self.load_groups
         self.producer_ids = ProducerIdAllocator(
             lambda count: propose(TakeProducerIds(count)),
             lambda: node.state.next_producer_id,
@@ -194,13 +194,13 @@ class KafkaGroups:
         """
         check_name(name, self._node.state.cluster.level)
         coordinator = self.coordinators.for_group(name)
-        classic = self._load_groups(coordinator).get(name)
+        classic = self.load_groups(coordinator).get(name)
         if classic is None:
             stored = coordinator.shard.groups.get(name)
             classic = ClassicGroup(stored.value.generation if stored and stored.value else 0)
         return KafkaGroup(coordinator, name, classic)
 
-    def _load_groups(self, coordinator: Coordinator) -> dict[str, ClassicGroup]:
+    def load_groups(self, coordinator: Coordinator) -> dict[str, ClassicGroup]:
         """Return a coordinator's classic groups, restoring them from its log on first use."""
         known = self._classic_groups.get(coordinator)
         if known is None:
