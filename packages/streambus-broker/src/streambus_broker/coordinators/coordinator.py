@@ -84,8 +84,6 @@ _OffsetsT = TypeVar("_OffsetsT")
 
 INTERVAL_S = 3.0
 """The maximum time that the coordinator delays the response to a long-polling heartbeat."""
-PAUSE_THRESHOLD_S = 1.0
-"""A longer gap between two calls of `check` means that this process was paused."""
 _COMPACTION_ENTRIES = 1000
 _DROPPED_ENTRIES = 1000
 
@@ -138,7 +136,6 @@ class Coordinator:
             node.loop, self._on_heartbeat_timeout, self._ready_response
         )
         self._timers: dict[str, tuple[float, asyncio.TimerHandle]] = {}
-        self._checked_s = node.loop.time()
 
     @property
     def is_leader(self) -> bool:
@@ -161,10 +158,9 @@ class Coordinator:
         """
         if self._replay.replay_to(self.replica.stored.log.next_offset):
             return False
-        now_s = self._node.loop.time()
+        now_s = self.now_s()
         for name, group in self.shard.groups.items():
             self._sessions_of(name).sync_members(group, now_s)
-        self._checked_s = now_s
         self.loaded = True
         return True
 
@@ -189,6 +185,7 @@ class Coordinator:
         for _, timer in self._timers.values():
             timer.cancel()
         self._timers.clear()
+        self.transactor.cancel_timer()
         self._heartbeats.refuse_all(code, detail)
 
     # --- requests ------------------------------------------------------------------------------
@@ -204,7 +201,7 @@ class Coordinator:
                 self.shard, request.group, request.kind, self._node.state.cluster.level
             )
         self._check_not_classic(request.group)
-        now_s = self._node.loop.time()
+        now_s = self.now_s()
         group = self._group(request.group)
         name, sessions = group.name, self._sessions_of(group.name)
         call.body = b""  # the call is kept for seconds
@@ -235,7 +232,7 @@ class Coordinator:
                 DeferredResponse(call), self._build_response(name, request.topics, updates)
             )
         else:
-            self._heartbeats.park(pending, DeferredResponse(call), now_s, wait_s)
+            self._heartbeats.park(pending, DeferredResponse(call), self._node.loop.time(), wait_s)
             if not (entries or request.returning or names.is_long(name)):
                 pending.mark_validated(call, group.moves)
 
@@ -278,10 +275,10 @@ class Coordinator:
         settings = self._node.state.scoped_settings.of_group(name)
         if not self.is_leader or not settings is sessions.settings is DEFAULT_GROUP_SETTINGS:
             return False
-        now_s = self._node.loop.time()
+        now_s = self.now_s()
         session.record_heartbeat(sequence, fields[14], (), now_s)
         connection.pending += 1
-        self._heartbeats.park(pending, correlation_id, now_s, INTERVAL_S)
+        self._heartbeats.park(pending, correlation_id, self._node.loop.time(), INTERVAL_S)
         return True
 
     def commit(self, call: Call, request: CommitOffsetsRequest) -> None:
@@ -501,7 +498,7 @@ class Coordinator:
 
     def now_s(self) -> float:
         """The clock that times members' sessions."""
-        return self._node.loop.time()
+        return self._node.session_clock.now_s()
 
     # --- time ----------------------------------------------------------------------------------
 
@@ -514,8 +511,6 @@ class Coordinator:
         if not self.is_leader:
             return
         now_s = self.now_s()
-        self._detect_pause(now_s)
-        self._checked_s = now_s
         self.handle_truncations()
         catalogue = self._catalogue()
         topics_changed, self._last_catalog = catalogue is not self._last_catalog, catalogue
@@ -553,19 +548,12 @@ class Coordinator:
 
     def on_connection_closed(self, connection: Connection) -> None:
         """Shorten the timeout of the members whose connection has closed."""
-        now_s = self._node.loop.time()
+        now_s = self.now_s()
         for pending in self._heartbeats.remove_connection(connection):
             session = self.sessions(pending.group).by_member.get(pending.member_id)
             if session is not None:
                 session.disconnected_s = now_s
                 self._schedule_check(pending.group, now_s + DISCONNECT_TIMEOUT_S)
-
-    def _detect_pause(self, now_s: float) -> None:
-        """Extend members' sessions if this process was paused."""
-        if now_s - self._checked_s > PAUSE_THRESHOLD_S:
-            for sessions in self._sessions.values():
-                sessions.extend_sessions(now_s - self._checked_s)
-            self._checked_s = now_s
 
     def _schedule_check(self, name: str, at_s: float) -> None:
         """Schedule a check of a group for ``at_s``, unless an earlier one is scheduled."""
@@ -573,17 +561,16 @@ class Coordinator:
         if at_s < before_s:
             if timer is not None:
                 timer.cancel()
-            loop = self._node.loop  # an early check finds nothing due, and schedules the next one
-            timer = loop.call_at(round_deadline(loop.time(), at_s), self._on_timer, name)
+            clock = self._node.session_clock  # an early check only schedules the next one
+            timer = clock.call_at(round_deadline(clock.now_s(), at_s), self._on_timer, name)
             self._timers[name] = at_s, timer
 
     def _on_timer(self, name: str) -> None:
         """Handle a group's timer: rebalance if a deadline has passed."""
         del self._timers[name]
-        now_s, sessions = self._node.loop.time(), self._sessions.get(name)
+        now_s, sessions = self.now_s(), self._sessions.get(name)
         if sessions is None or not self.is_leader:
             return
-        self._detect_pause(now_s)
         due_s = sessions.next_deadline(self._group(name))
         if due_s > now_s:
             self._schedule_check(name, due_s)
@@ -642,7 +629,6 @@ class Coordinator:
 
     def _rebalance(self, name: str, now_s: float) -> None:
         """Rebalance: expire silent members, assign free partitions, answer held heartbeats."""
-        self._detect_pause(now_s)
         group, sessions = self._group(name), self._sessions_of(name)
         sessions.sync_members(group, now_s)
         sessions.is_stable = False  # until every change is stored
@@ -654,6 +640,7 @@ class Coordinator:
             self._node.cluster_logger.info(
                 "group", "member sessions expired", group=name, members=expired
             )
+        self._resolve_patterns(group, sessions)
         self._write(membership.mark_empty(group, self._node.local_time_ms()))
         unstable = self.shard.transactions.unstable_partitions(name)
         placed = membership.rebalance(group, sessions, self._catalogue(), now_s, unstable)
@@ -662,6 +649,16 @@ class Coordinator:
         sessions.complete_rebalance(placed.asked_back, self._group(name), now_s)
         self._notify(name, placed.concerned)
         self._schedule_check(name, sessions.next_deadline(group))
+
+    def _resolve_patterns(self, group: Group, sessions: GroupSessions) -> None:
+        """Update all members' pattern subscriptions together, after topics or ACLs have changed.
+
+        Otherwise the first member to send a heartbeat would get all partitions of a new topic.
+        """
+        if sessions.resolved_index != self._node.state.index:
+            for entry in membership.resolve_patterns(group, sessions, self._catalogue()):
+                self._write([entry])
+            sessions.resolved_index = self._node.state.index
 
     def _notify(self, name: str, members: Iterable[str]) -> None:
         """Answer the held heartbeats of those ``members`` whose assignment has changed."""

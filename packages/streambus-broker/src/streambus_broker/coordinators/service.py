@@ -278,9 +278,8 @@ class CoordinatorService:
                 with contextlib.suppress(RefusedError):  # too few replicas: retried next time
                     await turn.run(coordinator.check())
                     if coordinator.is_leader:
-                        coordinator.transactor.check(self._node.loop.time())
+                        coordinator.transactor.check()
                         coordinator.compact_log()
-                await asyncio.sleep(0)
         await self._replay_followers()
         if self._by_partition or COORDINATION_TOPIC in self._node.state.topics:
             return None

@@ -54,6 +54,7 @@ if TYPE_CHECKING:
 
 _MARKER_TIMEOUT_S = 10.0
 _POLL_S = 0.002
+_TIMEOUT_CHECK_S = 0.5
 _EXPIRY_BATCH_MAX = 1_000
 """The maximum number of deletions in a batch; chosen to fit even with the longest names."""
 
@@ -87,6 +88,7 @@ class TransactionCoordinator:
         self.offset_requests = RequestOrder(has_predecessor=has_predecessor)
         self._reservations = reservation.Reservations()
         self._expires_s: dict[int, float] = {}
+        self._timer: asyncio.TimerHandle | None = None
         self._commits_from_s = -math.inf
         self._markers_in_flight: set[int] = set()  # transactions whose markers are in flight
         self._markers_written: dict[
@@ -162,6 +164,7 @@ class TransactionCoordinator:
                     self._expires_s.pop(transaction_id, None)
                 self._reservations.partitions_added(transaction_id, partitions)
                 self._expires_s.setdefault(transaction_id, self._expiry_s(transaction_id))
+                self._start_timer()
         return [responses[each.transaction_id, each.epoch] for each in requested]
 
     def end(self, request: EndTransactionRequest, owner: str = "") -> None:
@@ -194,7 +197,7 @@ class TransactionCoordinator:
             and commit
             and self._node.state.cluster.level >= Feature.RESERVED_TRANSACTIONS.level
         ):
-            now_s = self._node.loop.time()
+            now_s = self._node.session_clock.now_s()
             entries += self._reservations.reserve(self.known, request.transaction_id, now_s, now_ms)
         self._store(entries, owner)
 
@@ -436,7 +439,7 @@ class TransactionCoordinator:
     def describe(self, wanted: Iterable[int] | None) -> list[TransactionDescription]:
         """Describe the given transactions; for None, all that are open or still lack markers."""
         ids = self.incomplete_ids() if wanted is None else wanted
-        now_s = self._node.loop.time()
+        now_s = self._node.session_clock.now_s()
         found = []
         for transaction_id in ids:
             value = self.known.by_id.get(transaction_id)
@@ -457,12 +460,13 @@ class TransactionCoordinator:
 
     # --- time ----------------------------------------------------------------------------------
 
-    def check(self, now_s: float) -> None:
+    def check(self) -> None:
         """Abort timed-out transactions, and send outstanding markers.
 
         Raises:
             RefusedError: A decision could not be stored; the next call retries.
         """
+        now_s = self._node.session_clock.now_s()
         self._store_written_markers()
         self._coordinator.store(self._reservations.expire_unused(self.known, now_s))
         if not self.known.incomplete:
@@ -476,6 +480,7 @@ class TransactionCoordinator:
             else:
                 self._send_markers(transaction_id, None)
         self._expires_s = expires_s
+        self._start_timer()
         for transaction_id in [each for each, until_s in expires_s.items() if until_s <= now_s]:
             self.abort(transaction_id)
             self._markers.timed_out += 1
@@ -483,14 +488,34 @@ class TransactionCoordinator:
                 "transaction", "a transaction timed out", transaction=transaction_id
             )
 
+    def _start_timer(self) -> None:
+        """Watch the deadlines of open transactions: under load, the periodic `check` is late."""
+        if self._timer is None and self._expires_s:
+            self._timer = self._node.loop.call_later(_TIMEOUT_CHECK_S, self._on_timer)
+
+    def _on_timer(self) -> None:
+        self._timer = None
+        if not self._coordinator.is_leader:
+            return
+        if min(self._expires_s.values(), default=math.inf) <= self._node.session_clock.now_s():
+            with contextlib.suppress(RefusedError):  # the next timer retries
+                self._coordinator.handle_truncations()
+                self.check()
+        self._start_timer()
+
+    def cancel_timer(self) -> None:
+        """Stop watching deadlines, because this broker is no longer the coordinator."""
+        if self._timer is not None:
+            self._timer.cancel()
+
     def expire(self) -> None:
         """Drop transactions that ended long ago.
 
         Raises:
             RefusedError: The deletions could not be stored.
         """
-        self.transaction_requests.expire(self._node.loop.time())
-        self.offset_requests.expire(self._node.loop.time())
+        self.transaction_requests.expire(self._node.session_clock.now_s())
+        self.offset_requests.expire(self._node.session_clock.now_s())
         entries = transactions.expire(self.known, self._node.local_time_ms())
         for start in range(0, len(entries), _EXPIRY_BATCH_MAX):
             self._coordinator.store(entries[start : start + _EXPIRY_BATCH_MAX])
@@ -501,7 +526,7 @@ class TransactionCoordinator:
         timeout_ms = self._node.config.transaction_timeout_ms
         if name is not None:
             timeout_ms = self.known.producers[name].timeout_ms
-        return self._node.loop.time() + timeout_ms / 1000
+        return self._node.session_clock.now_s() + timeout_ms / 1000
 
     # --- outcomes ------------------------------------------------------------------------------
 

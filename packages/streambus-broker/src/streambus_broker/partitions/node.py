@@ -51,6 +51,7 @@ from streambus_broker.partitions.repaired import RepairedLogs
 from streambus_broker.partitions.replica import NO_BROKER, PendingSync, Replica
 from streambus_broker.partitions.replica_log import ReplicaLog, stored_partitions
 from streambus_broker.partitions.schema_check import SchemaCheck
+from streambus_broker.partitions.session_clock import SessionClock
 from streambus_broker.partitions.stamps import DirectoryStamps
 from streambus_broker.partitions.storage import StorageState
 from streambus_broker.partitions.throttle import ReplicaThrottles
@@ -124,6 +125,7 @@ class Node:
         closing: True from the beginning of the shutdown.
         leads_until_s: When this broker's lease ends, on the clock of `steady_s`.
         steady_s: The monotonic clock.
+        session_clock: Times the sessions, locks and transactions of clients.
         common_time: The wall-clock time that a majority of brokers agrees on.
         fetch_sessions: The fetch sessions of this broker's followers.
         fetchers: The tasks that replicate from other leaders.
@@ -167,6 +169,7 @@ class Node:
         self.clock_ms = environment.clock_ms
         self.unmocked_ms = environment.unmocked_ms
         self.steady_s = environment.steady_s or self.loop.time
+        self.session_clock = SessionClock(self.loop, lambda: self.closing)
         self.restart = environment.restart
         self.random = environment.random
         self.topics_logger = logger("topics")

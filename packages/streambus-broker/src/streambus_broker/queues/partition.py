@@ -237,7 +237,7 @@ class SharePartition:
 
     def _advance(self, wanted: int) -> bool:
         """Expire locks, delays and deleted records, and scan; return whether any is available."""
-        state, now_s, now_ms = self.state, self._node.loop.time(), self._context.now_ms()
+        state, now_s, now_ms = self.state, self._node.session_clock.now_s(), self._context.now_ms()
         if state.lock_deadline_s <= now_s:
             state.expire_locks(now_s, self._context.failure_time_ms())
             self.writer.flush()
@@ -265,9 +265,9 @@ class SharePartition:
         if at_s < (math.inf if self._timer is None else self._timer[0] - _TIMER_S_MIN):
             if self._timer is not None:
                 self._timer[1].cancel()
-            loop = self._node.loop
-            delay_s = min(max(at_s - loop.time(), _TIMER_S_MIN), _TIMER_S_MAX)
-            self._timer = loop.time() + delay_s, loop.call_later(delay_s, self._on_timer)
+            now_s = self._node.session_clock.now_s()
+            delay_s = min(max(at_s - now_s, _TIMER_S_MIN), _TIMER_S_MAX)
+            self._timer = now_s + delay_s, self._node.loop.call_later(delay_s, self._on_timer)
 
     def _on_timer(self) -> None:
         self._timer = None
@@ -319,7 +319,7 @@ class SharePartition:
         """
         self.check_acknowledgement(owner, ack)
         now_ms = self._context.failure_time_ms() if ack.type == AcknowledgeType.RELEASE else 0
-        self.state.acknowledge(ack, self._node.loop.time(), now_ms)
+        self.state.acknowledge(ack, self._node.session_clock.now_s(), now_ms)
         self.wake()
 
     def confirm(self, ack: Acknowledgement) -> QueueResult | asyncio.Future[QueueResult]:

@@ -137,7 +137,7 @@ class LogScanner:
     def acquire(self, owner: object, budget: FetchBudget) -> AcquiredPartition | None:
         """Lock available records for an owner, and read them."""
         state, node = self._state, self._context.node
-        now_s, until_s = node.loop.time(), node.steady_s() + _SLICE_S
+        now_s, until_s = node.session_clock.now_s(), node.steady_s() + _SLICE_S
         chosen: dict[int, tuple[Batch, list[Range]]] = {}
         current: Batch | None = None
         known, taken = range(0), 0  # offsets that the current batch has, and how many are acquired

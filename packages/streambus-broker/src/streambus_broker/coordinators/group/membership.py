@@ -54,7 +54,7 @@ from streambus_protocol import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Container, Iterable, Mapping, Sequence
+    from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 
     from streambus_broker.coordinators.group.sessions import GroupSessions
     from streambus_broker.coordinators.shard import Group
@@ -127,6 +127,24 @@ def _new_group(kind: str) -> GroupValue:
 def leave(group: Group, member_ids: Sequence[str]) -> list[Entry]:
     """Remove members; their partitions have no owner afterwards."""
     return [Entry(Key(Kind.MEMBER, group.name, member_id), None) for member_id in member_ids]
+
+
+def resolve_patterns(
+    group: Group, sessions: GroupSessions, catalogue: TopicCatalog
+) -> Iterator[Entry]:
+    """Update the members whose regular expression now matches other topics."""
+    resolved: dict[object, tuple[str, ...]] = {}
+    for member_id, member in list(group.members.items()):
+        if (resolve := sessions.by_member[member_id].resolve_topics) is None:
+            continue
+        topics = resolved[resolve] = resolved.get(resolve) or resolve()
+        if topics == member.topics or len(topics) > TOPICS_MAX:
+            continue
+        try:
+            check_subscription(group, catalogue, member_id, topics)
+        except RefusedError:
+            continue  # the member's next heartbeat gets the error
+        yield Entry(Key(Kind.MEMBER, group.name, member_id), member._replace(topics=topics))
 
 
 def mark_empty(group: Group, now_ms: int) -> list[Entry]:

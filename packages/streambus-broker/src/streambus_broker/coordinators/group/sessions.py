@@ -9,16 +9,21 @@ import math
 from typing import TYPE_CHECKING
 
 from streambus_broker.config.scoped import DEFAULT_GROUP_SETTINGS, GroupSettings
+from streambus_broker.coordinators.entries import SERVER_ASSIGNED, SHARE_KIND
 from streambus_protocol import NamedTuple
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from streambus_broker.coordinators.shard import Group
     from streambus_protocol import BusyRange, GroupHeartbeatRequest
 
 SESSION_TIMEOUT_S = 10.0
 """The session timeout. A member also stops reading after this time, by its own clock."""
+KAFKA_SESSION_TIMEOUT_S = 45.0
+"""Kafka's default session timeout; Kafka applications pause for longer than native ones."""
 DISCONNECT_TIMEOUT_S = 1.5
-"""A session expires this long after its connection closes, unless the member reconnects."""
+"""A native session expires this long after its connection closes, unless the member reconnects."""
 REVOCATION_TIMEOUT_S = 30.0
 """How long an owner may take to finish its current record and release a revoked partition."""
 REBALANCE_DELAY_S = 50e-6
@@ -50,6 +55,8 @@ class MemberTimeouts(NamedTuple):
 
 DEFAULT_TIMEOUTS = MemberTimeouts()
 """The timeouts of members that do not specify their own."""
+_PRESUMED_KAFKA = MemberTimeouts(KAFKA_SESSION_TIMEOUT_S, math.inf, KAFKA_SESSION_TIMEOUT_S)
+"""The timeouts of a member that may be a Kafka client, until it contacts a new coordinator."""
 
 
 class MemberSession:
@@ -67,6 +74,7 @@ class MemberSession:
         timeouts: Its timeouts.
         settings: The settings of its group.
         promised_s: The expiry under earlier settings, which the member may still rely on.
+        resolve_topics: Returns its current topics, if it subscribes by regular expression.
     """
 
     __slots__ = (
@@ -76,6 +84,7 @@ class MemberSession:
         "has_sent_heartbeat",
         "last_heartbeat_s",
         "promised_s",
+        "resolve_topics",
         "sequence",
         "settings",
         "takes_more",
@@ -93,6 +102,7 @@ class MemberSession:
         self.busy_ms = 0
         self.busy_at: tuple[BusyRange, ...] = ()
         self.timeouts = DEFAULT_TIMEOUTS
+        self.resolve_topics: Callable[[], tuple[str, ...]] | None = None
 
     def record_heartbeat(
         self, sequence: int, busy_ms: int, busy_at: tuple[BusyRange, ...], now_s: float
@@ -126,6 +136,7 @@ class GroupSessions:
         revocation_deadlines: The deadline for returning each revoked partition, by claim epoch.
         is_stable: Whether the assignment is up to date, so that no rebalance is needed.
         paused_until_s: The earliest time of the next rebalance; larger groups wait longer.
+        resolved_index: The metadata index at which regular expressions were last resolved.
         uses_range_assignor: Whether the group uses the range assignor.
         settings: The group's settings.
     """
@@ -134,6 +145,7 @@ class GroupSessions:
         "by_member",
         "is_stable",
         "paused_until_s",
+        "resolved_index",
         "revocation_deadlines",
         "settings",
         "uses_range_assignor",
@@ -144,6 +156,7 @@ class GroupSessions:
         self.revocation_deadlines: dict[int, float] = {}
         self.is_stable = False
         self.paused_until_s = -math.inf
+        self.resolved_index = -1
         self.uses_range_assignor = False
         self.settings = DEFAULT_GROUP_SETTINGS
 
@@ -159,6 +172,8 @@ class GroupSessions:
         for member_id, member in group.members.items():
             if member_id not in self.by_member:
                 self.by_member[member_id] = MemberSession(now_s, self.settings)
+                if group.value and group.value.group_type in (SERVER_ASSIGNED, SHARE_KIND):
+                    self.by_member[member_id].timeouts = _PRESUMED_KAFKA
             if (classic := member.classic) is not None:
                 session_s, return_s = classic.session_ms / 1000, classic.rebalance_ms / 1000
                 self.by_member[member_id].timeouts = MemberTimeouts(
@@ -180,16 +195,11 @@ class GroupSessions:
         session.record_heartbeat(
             heartbeat.sequence, heartbeat.busy_ms, heartbeat.busy_at[:_BUSY_RANGES_MAX], now_s
         )
+        if session.timeouts is _PRESUMED_KAFKA:  # the rebalance schedules the earlier expiry
+            session.timeouts, self.is_stable = DEFAULT_TIMEOUTS, False
         if session.takes_more != heartbeat.takes_more:
             session.takes_more = heartbeat.takes_more
             self.is_stable = False
-
-    def extend_sessions(self, seconds: float) -> None:
-        """Extend all sessions by the time for which this broker was paused."""
-        for session in self.by_member.values():
-            session.last_heartbeat_s += seconds
-            if session.disconnected_s is not None:
-                session.disconnected_s += seconds
 
     def complete_rebalance(
         self, revocation_deadlines: dict[int, float], group: Group, now_s: float

@@ -129,13 +129,15 @@ class Member:
         self.join_request = join_request
         self.last_heartbeat_s = now_s
         self.assignment = b""
+        self.sync_deadline_s = float("inf")
         self.join_callback: Callable[[JoinResult], None] | None = None
         self.sync_callback: Callable[[SyncResult], None] | None = None
 
     def expires_at(self) -> float:
         """When the member expires; it does not expire while it waits for a response."""
         waits = self.join_callback is not None or self.sync_callback is not None
-        return float("inf") if waits else self.last_heartbeat_s + self.join_request.session_s
+        expires_s = min(self.last_heartbeat_s + self.join_request.session_s, self.sync_deadline_s)
+        return float("inf") if waits else expires_s
 
 
 class ClassicGroup:
@@ -301,7 +303,7 @@ class ClassicGroup:
             respond(SyncResult(problem))
             return
         member = self.members[member_id]
-        member.last_heartbeat_s = now_s
+        member.last_heartbeat_s, member.sync_deadline_s = now_s, float("inf")
         if self.state is State.PREPARING:
             respond(SyncResult(Code.REBALANCE_IN_PROGRESS))
         elif self.state is State.STABLE:
@@ -371,7 +373,7 @@ class ClassicGroup:
     def next_deadline(self) -> float:
         """The next deadline at which `tick` must run."""
         times = [member.expires_at() for member in self.members.values()]
-        if self.state in (State.PREPARING, State.COMPLETING):
+        if self.state is State.PREPARING:
             times.append(self._deadline_s)
         return min([*times, *self._pending_ids.values()], default=float("inf"))
 
@@ -381,10 +383,6 @@ class ClassicGroup:
             each: until for each, until in self._pending_ids.items() if until > now_s
         }
         expired = [each for each, member in self.members.items() if member.expires_at() <= now_s]
-        if self.state is State.COMPLETING and self._deadline_s <= now_s:  # KAFKA-12890: no sync
-            expired = [
-                each for each, member in self.members.items() if member.sync_callback is None
-            ]
         if expired:
             self._remove(expired, now_s)
         self._try_complete_join(now_s)
@@ -469,6 +467,8 @@ class ClassicGroup:
             return
         if self.state is State.COMPLETING:
             self._complete_syncs(Code.REBALANCE_IN_PROGRESS, now_s)
+        for member in self.members.values():
+            member.sync_deadline_s = float("inf")
         first = self.state is State.EMPTY
         longest_s = max(
             (each.join_request.rebalance_s for each in self.members.values()), default=0.0
@@ -497,16 +497,14 @@ class ClassicGroup:
             self.leader = joined[0]
         self.protocol = self._select_protocol()
         self.state = State.COMPLETING
-        wait_limit_s = (
-            max(one.join_request.rebalance_s, one.join_request.session_s)
-            for one in self.members.values()
-        )
-        self._deadline_s = now_s + max(wait_limit_s)
+        # Heartbeats do not keep a member that never fetches its assignment (KAFKA-12890).
+        requests = [each.join_request for each in self.members.values()]
+        sync_deadline_s = now_s + max(each.rebalance_s or each.session_s for each in requests)
         for member_id, member in self.members.items():
             join_callback, member.join_callback = member.join_callback, None
             member.generation = self.generation
             if join_callback is not None:
-                member.last_heartbeat_s = now_s
+                member.last_heartbeat_s, member.sync_deadline_s = now_s, sync_deadline_s
                 join_callback(self._join_result(member_id))
 
     def _select_protocol(self) -> str:

@@ -11,6 +11,7 @@ from __future__ import annotations
 import contextlib
 from typing import TYPE_CHECKING, Any
 
+from streambus_broker.controller.acl_checks import is_allowed
 from streambus_broker.coordinators.group.membership import plan_assignment
 from streambus_broker.errors import RefusedError
 from streambus_broker.kafka.group import mixed
@@ -32,6 +33,7 @@ from streambus_protocol import (
     ErrorCode,
     GroupHeartbeatRequest,
     GroupHeartbeatResponse,
+    NamedTuple,
 )
 from streambus_protocol.kafka import KafkaErrorCode
 from streambus_protocol.kafka.messages import consumer_group_describe, consumer_group_heartbeat
@@ -41,8 +43,9 @@ if TYPE_CHECKING:
 
     from streambus_broker.coordinators.shard import Group
     from streambus_broker.kafka.group.member_assignment import MemberAssignment, Partition
-    from streambus_broker.kafka.group.service import KafkaGroup
+    from streambus_broker.kafka.group.service import KafkaGroup, KafkaGroups
     from streambus_broker.partitions.node import Node
+    from streambus_broker.security.principal import Principal
 
 JOIN_EPOCH, LEAVE_EPOCH = 0, -1
 _OWN_ID_VERSION = 1
@@ -58,6 +61,23 @@ _CODES = {
     ErrorCode.DUPLICATE_MEMBER: KafkaErrorCode.UNRELEASED_INSTANCE_ID,
     ErrorCode.INVALID_REQUEST: KafkaErrorCode.INVALID_REQUEST,
 }
+
+
+class _Subscription(NamedTuple):
+    """A member's topic names and regular expression. Equal subscriptions are resolved once."""
+
+    groups: KafkaGroups
+    node: Node
+    caller: Principal | None
+    names: tuple[str, ...]
+    pattern: str
+
+    def __call__(self) -> tuple[str, ...]:
+        """The names of the topics that the member reads now."""
+        state, caller = self.node.state, self.caller
+        matching = self.groups.matching_topics(self.pattern) if self.pattern else ()
+        readable = (name for name in matching if is_allowed(state, caller, "read", "topic", name))
+        return tuple(dict.fromkeys((*mixed.literal_topics(self.names), *readable))) or (NO_TOPIC,)
 
 
 class ConsumerHeartbeat(DirectHandler):
@@ -151,7 +171,12 @@ class ConsumerHeartbeat(DirectHandler):
             assignment.reset()
         self._update_member(assignment)
         assignment.confirmed_epoch = min(epoch, epoch_of(group.stored))
-        topics = self._subscribed_topics(assignment)
+        subscription = _Subscription(
+            self.groups, self.node, self.caller, assignment.topics, assignment.pattern
+        )
+        topics, sessions = subscription(), group.sessions.by_member
+        if member_id in sessions:  # the former pattern must not overwrite these topics
+            sessions[member_id].resolve_topics = None
         names = names_by_id(self.node)
         if request.server_assignor is not None:
             self.groups.set_assignor(group, by_range=request.server_assignor == _RANGE)
@@ -170,6 +195,8 @@ class ConsumerHeartbeat(DirectHandler):
             ),
         )  # fmt: skip
         self.groups.set_timeouts(group, member_id, assignment.rebalance_s)
+        if assignment.pattern and member_id in sessions:
+            sessions[member_id].resolve_topics = subscription
         if epoch == LEAVE_EPOCH:
             with contextlib.suppress(RefusedError):  # the next classic heartbeat retries
                 self.groups.maybe_downgrade(group)
@@ -188,13 +215,6 @@ class ConsumerHeartbeat(DirectHandler):
             assignment.topics = request.subscribed_topic_names
         if request.subscribed_topic_regex is not None:
             assignment.pattern = request.subscribed_topic_regex
-
-    def _subscribed_topics(self, assignment: MemberAssignment) -> tuple[str, ...]:
-        """The names of the topics that a member reads now."""
-        matching = self.groups.matching_topics(assignment.pattern) if assignment.pattern else ()
-        readable = (name for name in matching if self.may("read", "topic", name))
-        named = mixed.literal_topics(assignment.topics)
-        return tuple(dict.fromkeys((*named, *readable))) or (NO_TOPIC,)
 
     def to_response(self, found: Any, throttle_ms: int) -> Any:
         """Build the response with the member's assignment."""

@@ -6,6 +6,7 @@ from them. `mixed` describes how members of different protocols share a group.
 
 from __future__ import annotations
 
+import math
 from typing import TYPE_CHECKING
 from weakref import WeakKeyDictionary
 
@@ -16,7 +17,7 @@ from streambus_broker.coordinators.group.classic import assigned_partitions
 from streambus_broker.coordinators.group.membership import leave
 from streambus_broker.coordinators.group.names import check_name
 from streambus_broker.coordinators.group.offsets import store_generation
-from streambus_broker.coordinators.group.sessions import MemberTimeouts
+from streambus_broker.coordinators.group.sessions import KAFKA_SESSION_TIMEOUT_S, MemberTimeouts
 from streambus_broker.coordinators.group.share import check_kind
 from streambus_broker.coordinators.shard import Group
 from streambus_broker.errors import RefusedError
@@ -42,13 +43,6 @@ if TYPE_CHECKING:
     from streambus_broker.partitions.node import Node
     from streambus_broker.requests.queues import QueuesApi
 
-SESSION_TIMEOUT_S = 45.0
-"""Kafka's default session timeout; Kafka applications pause for longer than native ones."""
-RECONNECT_TIMEOUT_S = 6.0
-"""How long a disconnected member has to reconnect.
-
-Clients reconnect at their next heartbeat, with backoff.
-"""
 _PATTERNS_MAX = 1_000
 _MEMBER_PREFIX_CHARACTERS_MAX = 200
 STATIC_LEAVE_EPOCH = -2
@@ -169,7 +163,7 @@ class KafkaGroups:
     @property
     def now_s(self) -> float:
         """The clock that times members' sessions."""
-        return self._node.loop.time()
+        return self._node.session_clock.now_s()
 
     def new_member_id(self, client_id: str) -> str:
         """Generate a random member id."""
@@ -250,7 +244,7 @@ class KafkaGroups:
             timer.cancel()
         if name in known:
             check_s = min(due_s, self.now_s + 1.0)  # poll for a loss of leadership
-            self._timers[coordinator, name] = self._node.loop.call_at(
+            self._timers[coordinator, name] = self._node.session_clock.call_at(
                 check_s, self._run_check, group
             )
 
@@ -365,13 +359,15 @@ class KafkaGroups:
             self._size_after_prune[coordinator] = len(known)
 
     def set_timeouts(self, group: KafkaGroup, member_id: str, rebalance_s: float) -> None:
-        """Apply the timeouts that Kafka applications expect to a member's session."""
-        session = group.coordinator.sessions(group.name).by_member.get(member_id)
-        if session is not None:
-            settings = session.settings  # with times of its own, a disconnect shortens nothing
-            has_times = max(settings.session_timeout_ms, settings.heartbeat_interval_ms) != -1
-            broken_s = float("inf") if has_times else RECONNECT_TIMEOUT_S
-            session.timeouts = MemberTimeouts(SESSION_TIMEOUT_S, broken_s, rebalance_s)
+        """Apply Kafka's timeouts to a member's session. A disconnect does not shorten them."""
+        sessions, stored = group.sessions, group.stored
+        if (session := sessions.by_member.get(member_id)) is None:
+            return
+        if rebalance_s > session.timeouts.return_s:  # a new coordinator has assumed less
+            for epoch in (stored.claims[each].epoch for each in stored.owned.get(member_id, ())):
+                if epoch in sessions.revocation_deadlines:
+                    sessions.revocation_deadlines[epoch] = self.now_s + rebalance_s
+        session.timeouts = MemberTimeouts(KAFKA_SESSION_TIMEOUT_S, math.inf, rebalance_s)
 
     def set_assignor(self, group: KafkaGroup, *, by_range: bool) -> None:
         """Set a group's assignor; the most recent request of any member takes effect."""

@@ -9,7 +9,7 @@ from __future__ import annotations
 import math
 from typing import TYPE_CHECKING, Any
 
-from streambus_broker.coordinators.group.sessions import MemberTimeouts
+from streambus_broker.coordinators.group.sessions import KAFKA_SESSION_TIMEOUT_S, MemberTimeouts
 from streambus_broker.errors import RefusedError
 from streambus_broker.kafka.group.classic_requests import DETAIL_CHARACTERS_MAX, NamedGroups
 from streambus_broker.kafka.group.consumer_requests import (
@@ -21,7 +21,7 @@ from streambus_broker.kafka.group.consumer_requests import (
     topics_of,
 )
 from streambus_broker.kafka.group.mixed import literal_topics
-from streambus_broker.kafka.group.service import SESSION_TIMEOUT_S, client_host, group_code
+from streambus_broker.kafka.group.service import client_host, group_code
 from streambus_broker.kafka.share.errors import OK, TOPIC_DENIED, Outcome
 from streambus_broker.kafka.share.handler import ShareHandler
 from streambus_broker.requests.authorizer import Operation
@@ -125,7 +125,7 @@ class ShareGroupHeartbeat(ShareHandler):
         """Set the session timeout. A disconnect does not shorten it: members own no partitions."""
         if session := group.sessions.by_member.get(self.request.member_id):
             text = self.group_setting("share.session.timeout.ms")
-            timeout_s = int(text) / 1000 if text else SESSION_TIMEOUT_S
+            timeout_s = int(text) / 1000 if text else KAFKA_SESSION_TIMEOUT_S
             session.timeouts = MemberTimeouts(timeout_s, math.inf, timeout_s, is_own=bool(text))
 
     def to_response(self, found: Any, throttle_ms: int) -> Any:
