@@ -62,7 +62,7 @@ _SHARE_VALUES = {
     "share.heartbeat.interval.ms": ("1000", "15000"),
     "share.isolation.level": ("read_committed", "read_uncommitted", ""),
     "share.partition.max.record.locks": ("99", "100", "4000", "4001"),
-    "share.record.lock.duration.ms": ("1000", "15000", "60001"),
+    "share.record.lock.duration.ms": ("99", "15000", "86400001"),
     "share.renew.acknowledge.enable": ("true", "false"),
     "share.session.timeout.ms": ("1000", "60000"),
 }

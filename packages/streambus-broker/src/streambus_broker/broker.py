@@ -444,7 +444,7 @@ class Broker(BrokerAliases):
         if (tokens := self.logins.tokens) is not None:
             jobs.supervise("issuer_keys", lambda: tokens.watch_keys(self.logger("network")))
         jobs.every(self.config.retention_check_ms / 1000, "retention", housekeeping.apply_retention)
-        jobs.every(self.config.retention_check_ms / 1000, "compaction", compactor.compact)
+        jobs.every(compactor.interval_s_min, "compaction", compactor.compact_due)
 
     def _is_startup_done(self) -> bool:
         """Whether a single-broker cluster can stop waiting for its startup to finish.

@@ -52,6 +52,7 @@ class Feature(Enum):
     CHECKED_ABORTS = 6, "a coordinator checks epoch and partition of a forwarded Kafka abort"
 
     LISTENERS = 7, "named listeners, each with its advertised address"
+    SHORT_SALTS = 7, "SCRAM credentials with a salt of fewer than 8 bytes"
 
     def __init__(self, level: int, description: str) -> None:
         self.level = level

@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     from streambus_broker.controller.state import ClusterState
 
 _KEY_BYTES = {SCRAM_SHA_256: 32, SCRAM_SHA_512: 64}
-_SALT_BYTES_MIN = 8
+_FORMER_SALT_BYTES_MIN = 8
 
 
 def alter_grants(state: ClusterState, command: AlterGrants) -> MetadataDelta:
@@ -84,6 +84,10 @@ def set_password(state: ClusterState, command: SetPassword) -> MetadataDelta:
     ):
         detail = "these are not valid credentials for SCRAM-SHA-256 or SCRAM-SHA-512"
         raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
+    shortest = 1 if state.cluster.level >= Feature.SHORT_SALTS.level else _FORMER_SALT_BYTES_MIN
+    if not all(shortest <= len(each.salt) <= SALT_BYTES_MAX for each in keys.values()):
+        detail = f"these are not valid credentials: a salt has {shortest} to {SALT_BYTES_MAX} bytes"
+        raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
     secret = state.users.secret or command.secret
     passwords = {**known, user: keys}
     if not keys:
@@ -123,6 +127,5 @@ def _is_usable(mechanism: str, keys: ScramKeys) -> bool:
     size = _KEY_BYTES.get(mechanism)
     return (
         len(keys.stored_key) == len(keys.server_key) == size
-        and _SALT_BYTES_MIN <= len(keys.salt) <= SALT_BYTES_MAX
         and ITERATIONS_MIN <= keys.iterations <= ITERATIONS_MAX
     )

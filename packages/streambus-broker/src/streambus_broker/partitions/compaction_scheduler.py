@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 
 import anyio.to_thread
 
+from streambus_broker.config.scoped import ALL_BROKERS, BROKER
 from streambus_broker.errors import CompactionError, RefusedError
 from streambus_broker.log.cleaner import clean
 from streambus_broker.log.compaction import DIRTY_BYTES_MIN, LaggedEndOffsets, next_mark
@@ -27,6 +28,7 @@ if TYPE_CHECKING:
     from streambus_broker.telemetry.logs import Logger
 
 _BUSY_S, _PAUSE_S = 0.000_1, 0.002
+_INTERVAL_S_MIN, _INTERVAL_S_MAX = 1.0, 86_400.0
 _RECLAIM_SHARE = 0.1
 """The fraction of a log's bytes that log compaction must remove to trigger an SSTable merge.
 
@@ -40,23 +42,56 @@ class Compactor:
     Args:
         node: This broker.
         logger: Logs each compaction.
+
+    Attributes:
+        interval_s_min: The shortest time between two checks of a partition.
     """
 
     def __init__(self, node: Node, logger: Logger) -> None:
         self._node = node
         self._logger = logger
+        self.interval_s_min = min(_INTERVAL_S_MIN, node.config.retention_check_ms / 1000)
+        self._due_s: dict[float, float] = {}  # the time of the next check, by interval
         self._unreclaimed: dict[int, int] = {}
         self._aged = LaggedEndOffsets(node.config.backup_compaction_lag_ms / 1000)
 
-    async def compact(self) -> None:
-        """Run one compaction pass over all partitions.
+    async def compact_due(self) -> float:
+        """Check the partitions whose interval has passed; return the seconds until the next check.
+
+        A partition with a short ``max_compaction_lag_ms`` is checked that often.
+
+        Raises:
+            CompactionError: As for `compact`.
+        """
+        now_s, default_s = self._node.loop.time(), self._default_interval_s()
+        by_interval: dict[float, list[Replica]] = {}
+        for replica in self._node.replicas.values():
+            settings, interval_s = replica.stored.log.settings, default_s
+            if settings.compacts and settings.max_compaction_lag_ms >= 0:
+                interval_s = min(interval_s, settings.max_compaction_lag_ms / 1000)
+            by_interval.setdefault(max(interval_s, self.interval_s_min), []).append(replica)
+        due_s = self._due_s = {each: self._due_s.get(each, now_s + each) for each in by_interval}
+        if due := [each for each in due_s if due_s[each] <= now_s or each == self.interval_s_min]:
+            await self.compact([replica for each in due for replica in by_interval[each]])
+            due_s.update({each: now_s + each for each in due})
+        return min(due_s.values(), default=now_s + default_s) - now_s
+
+    def _default_interval_s(self) -> float:
+        """Kafka's ``log.cleaner.backoff.ms`` if it is set, and otherwise ``retention_check_ms``."""
+        config, scoped = self._node.config, self._node.state.scoped_settings
+        values = {**scoped.get(BROKER, ALL_BROKERS), **scoped.get(BROKER, str(config.node_id))}
+        interval_ms = int(values.get("kafka.log.cleaner.backoff.ms", config.retention_check_ms))
+        return min(interval_ms / 1000, _INTERVAL_S_MAX)
+
+    async def compact(self, replicas: list[Replica]) -> None:
+        """Run one compaction pass over some partitions.
 
         Raises:
             CompactionError: Some partitions could not be compacted; all others were.
         """
         node, problems = self._node, []
         now_ms = node.retention_now_ms() if node.is_caught_up else None
-        for replica in list(node.replicas.values()):
+        for replica in replicas:
             log = replica.stored.log
             try:
                 if replica.leading is not None:

@@ -222,7 +222,8 @@ BROKER_DEFINITIONS = _table(
        native="follower_throttle_bytes_per_s", values=_NO_LIMIT),
     _D("leader.replication.throttled.rate", _LONG, _LONG_MAX, 0,
        native="leader_throttle_bytes_per_s", values=_NO_LIMIT),
-    _D("log.cleaner.backoff.ms", _LONG, "15000", 0),
+    _D("log.cleaner.backoff.ms", _LONG, "15000", 0,
+       effect="if set, the interval between compaction checks; at least one second"),
     _D("log.cleaner.dedupe.buffer.size", _LONG, "134217728"),
     _D("log.cleaner.io.buffer.load.factor", _DOUBLE, "0.9"),
     _D("log.cleaner.io.buffer.size", _INT, "524288", 0),
@@ -238,9 +239,9 @@ BROKER_DEFINITIONS = _table(
 GROUP_DEFINITIONS = _table(
     _D("consumer.assignment.interval.ms", _INT, "0", 0, 15_000, native="assignment_interval_ms",
        synonym="group.consumer.assignment.interval.ms"),
-    _D("consumer.heartbeat.interval.ms", _INT, "1000", 5_000, 15_000,
+    _D("consumer.heartbeat.interval.ms", _INT, "1000", 100, 15_000,
        native="heartbeat_interval_ms", synonym="group.consumer.heartbeat.interval.ms"),
-    _D("consumer.session.timeout.ms", _INT, "45000", 45_000, 60_000, native="session_timeout_ms",
+    _D("consumer.session.timeout.ms", _INT, "45000", 6_000, 1_800_000, native="session_timeout_ms",
        synonym="group.consumer.session.timeout.ms"),
     _D("errors.deadletterqueue.copy.record.enable", _BOOLEAN, "false", native="dead_letter_copy"),
     _D("errors.deadletterqueue.topic.name", _STRING, "", native="dead_letter_topic"),
@@ -256,7 +257,7 @@ GROUP_DEFINITIONS = _table(
        choices=("read_committed", "read_uncommitted"), native="isolation_level"),
     _D("share.partition.max.record.locks", _INT, "2000", 100, 4_000, native="locks_max",
        synonym="group.share.partition.max.record.locks"),
-    _D("share.record.lock.duration.ms", _INT, "30000", 15_000, 60_000, native="lock_duration_ms",
+    _D("share.record.lock.duration.ms", _INT, "30000", 100, 86_400_000, native="lock_duration_ms",
        synonym="group.share.record.lock.duration.ms"),
     _D("share.renew.acknowledge.enable", _BOOLEAN, "true",
        effect="whether Kafka's share consumers may renew locks"),
@@ -264,6 +265,7 @@ GROUP_DEFINITIONS = _table(
        synonym="group.share.session.timeout.ms",
        effect="the session timeout of Kafka's share consumers"),
 )  # fmt: skip
+"""Times with a native equivalent have its range: in Kafka, the operator chooses their bounds."""
 
 DEFINITIONS = {
     "topic": TOPIC_DEFINITIONS | KAFKA_3_DEFINITIONS,

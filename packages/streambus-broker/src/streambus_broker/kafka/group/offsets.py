@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -38,9 +39,12 @@ if TYPE_CHECKING:
     from streambus_broker.partitions.node import Node
     from streambus_broker.security.principal import Principal
 
+_SHARE_KEY_TYPE, _SHARE_KEY_VERSION = 2, 6
+_SHARE_KEY = re.compile(r"(?s)(.+):[A-Za-z0-9_-]{22}:[0-9]{1,10}")
 _KEY_TYPES = {
-    0: ("group", KafkaErrorCode.GROUP_AUTHORIZATION_FAILED),
-    1: ("transaction", KafkaErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED),
+    0: ("describe", "group", KafkaErrorCode.GROUP_AUTHORIZATION_FAILED),
+    1: ("describe", "transaction", KafkaErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED),
+    _SHARE_KEY_TYPE: ("cluster_action", "cluster", KafkaErrorCode.CLUSTER_AUTHORIZATION_FAILED),
 }
 _BATCHED_KEYS_VERSION = 4
 _MULTI_GROUP_VERSION = 8
@@ -97,18 +101,22 @@ class FindCoordinator(SlicedTranslation):
             audit.log_event("refusal", caller, caller.host, what)
 
     def _find_coordinator(self, key: str, found: Any) -> find_coordinator.Coordinator:
-        if self.request.key_type not in _KEY_TYPES:
-            detail = "only groups and transactions have coordinators here"
+        name, is_share = key, self.request.key_type == _SHARE_KEY_TYPE
+        if is_share:  # the group's coordinator also stores the state of its partitions
+            parts = _SHARE_KEY.fullmatch(key)
+            name = parts[1] if parts and self.version >= _SHARE_KEY_VERSION else ""
+        if self.request.key_type not in _KEY_TYPES or (is_share and not name):
+            detail = "the key is not a group, a transactional id or GROUP:TOPIC_ID:PARTITION"
             code = KafkaErrorCode.INVALID_REQUEST
             return find_coordinator.Coordinator(key, -1, "", -1, code, detail)
-        kind, code = _KEY_TYPES[self.request.key_type]
-        if not is_allowed(self.node.state, self.caller, "describe", kind, key):
+        operation, kind, code = _KEY_TYPES[self.request.key_type]
+        if not is_allowed(self.node.state, self.caller, operation, kind, "" if is_share else key):
             self._audit_denial(f"find_coordinator {kind} {key}")
             return find_coordinator.Coordinator(key, -1, "", -1, code, None)
         # `found` omits the topic if the caller may not describe it, and all brokers if refused.
         topic = self.node.state.topics.get(COORDINATION_TOPIC)
         partitions = topic.partitions if topic and found.brokers else ()
-        number = coordination_partition(key)
+        number = coordination_partition(name)
         leader = partitions[number].leader if number < len(partitions) else -1
         broker = self.node.state.brokers.get(leader)
         if broker is None or not broker.kafka_port:
