@@ -27,7 +27,7 @@ def test_starting_broker_reports_only_its_group() -> None:
     with pytest.raises(StoppedError):
         server.metrics()
     group = cast("MetadataQuorum", SimpleNamespace(server=server, name="metadata-x"))
-    answer = describe_cluster(ClusterState(), group)
+    answer = describe_cluster(SimpleNamespace(state=ClusterState()), group, "default")
     assert (answer.error, answer.raft_group, answer.members) == (
         ErrorCode.NO_QUORUM, "metadata-x", (),
     )  # fmt: skip

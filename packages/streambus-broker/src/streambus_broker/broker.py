@@ -19,7 +19,8 @@ from streambus_broker._compat import BrokerAliases
 from streambus_broker.backup.coordinator import BackupCoordinator
 from streambus_broker.clocks import monotonic, perf_counter
 from streambus_broker.config.addresses import OFF, split_address
-from streambus_broker.config.advertised import check_advertised
+from streambus_broker.config.advertised import check_advertised, is_certified, resolve_advertised
+from streambus_broker.config.listeners import DEFAULT, KAFKA
 from streambus_broker.controller.commands import DeleteTopic
 from streambus_broker.controller.settings_resolver import SettingsResolver
 from streambus_broker.controller.state import ClusterState
@@ -114,6 +115,7 @@ class Broker(BrokerAliases):
 
     Attributes:
         address: ``host:port`` for clients.
+        listener_addresses: The bound ``host:port`` of each entry of ``listeners``, by name.
         kafka_address: ``host:port`` for Kafka's clients: `address`, unless they have a separate
             port. None if they are not served.
         http_address: ``host:port`` for health and metrics; None if that listener is disabled.
@@ -173,6 +175,7 @@ class Broker(BrokerAliases):
     ) -> None:
         self.config = config
         self.address = ""
+        self.listener_addresses: dict[str, str] = {}
         self.http_address: str | None = None
         self.kafka_address: str | None = None
         self.http_counters = ApiCounters()
@@ -247,14 +250,12 @@ class Broker(BrokerAliases):
         )
         self.started_s = monotonic()
         self._started_steady_s = self.node.steady_s()
-        self.address = await server.listen()
         stack.callback(server.stop_listening)
+        await self._listen(server, kafka)
         listener = None
         if config.http not in ("", OFF):
             listener, self.http_address = bind(config.http, "http")
             stack.callback(listener.close)
-        self.node.advertised = split_address(config.advertise or self.address)
-        await self._listen_for_kafka(server, kafka)
         await stack.enter_async_context(self.jobs)
         self.serving = True
         with self._translate_raft_errors():
@@ -309,17 +310,32 @@ class Broker(BrokerAliases):
             event = f"the disk is full, so the next start will run crash recovery: {error}"
             self._logger.warning("stop", event, category="storage")
 
-    async def _listen_for_kafka(self, server: DataServer, kafka: KafkaFrontend) -> None:
-        """Choose the address for Kafka's clients, and open their separate port if there is one."""
+    async def _listen(self, server: DataServer, kafka: KafkaFrontend) -> None:
+        """Open the listeners, and decide which addresses to register."""
         config, node = self.config, self.node
+        bound = await server.listen()
+        advertised = resolve_advertised(config, bound)
+        self.address, self.listener_addresses = bound.pop(DEFAULT), bound
+        for_peers = config.inter_broker_listener.lower() or DEFAULT
+        node.advertised = advertised[for_peers]
+        if bound or (config.has_kafka_port and not config.shares_ports):  # otherwise implied
+            node.listeners = tuple(
+                (name, *address, config.shares_ports) for name, address in advertised.items()
+            )
+        for name in sorted(bound.keys() - {for_peers}):  # peers verify the node id, not the host
+            host, _ = advertised[name]
+            if server.credentials is not None and not is_certified(host, server.credentials.hosts):
+                self._logger.warning(
+                    "start",
+                    f"TLS clients of listener {name} will refuse this broker: its certificate lacks"
+                    f" {host}; add the host with `streambus security issue`",
+                )
         if config.has_kafka_port:
             connect = kafka.load()
-            self.kafka_address = await server.open_port(
-                config.kafka_listen, "kafka_listen", connect
-            )
+            self.kafka_address = await server.open_port(config.kafka_listen, KAFKA, connect)
             node.kafka_advertised = split_address(config.kafka_advertise or self.kafka_address)
         elif config.shares_ports:
-            self.kafka_address, node.kafka_advertised = self.address, node.advertised
+            self.kafka_address, node.kafka_advertised = self.address, advertised[DEFAULT]
 
     async def _create_components(self, server: DataServer) -> None:
         """Create the broker's stateful components, and the request pipeline that calls them."""

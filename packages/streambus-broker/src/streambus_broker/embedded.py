@@ -51,6 +51,7 @@ class EmbeddedBroker:
 
     Attributes:
         address: ``host:port`` for clients; empty while the broker is stopped.
+        listener_addresses: The bound ``host:port`` of each entry of ``listeners``, by name.
         kafka_address: ``host:port`` for Kafka's clients: `address`, unless they have a separate
             port. None if they are not served.
         http_address: ``host:port`` for health and metrics; None if that listener is disabled.
@@ -72,6 +73,7 @@ class EmbeddedBroker:
         if config is not None and (kafka or settings):
             raise TypeError("pass either a configuration or individual settings, not both")
         self.address = ""
+        self.listener_addresses: dict[str, str] = {}
         self.kafka_address: str | None = None
         self.http_address: str | None = None
         self.broker: Broker | None = None
@@ -145,7 +147,7 @@ class EmbeddedBroker:
             if thread.is_alive():
                 raise ServeTimeoutError("stop", _TIMEOUT_S)
         self.address, self.http_address, self.broker = "", None, None
-        self.kafka_address = None
+        self.kafka_address, self.listener_addresses = None, {}
         self._loop = self._stop = None
         if self._temporary is not None:
             shutil.rmtree(self._temporary, ignore_errors=True)
@@ -157,6 +159,7 @@ class EmbeddedBroker:
         config = dataclasses.replace(
             self._active_config,
             listen=self.address,
+            listeners=",".join(map("://".join, self.listener_addresses.items())),
             kafka_listen=separate or self._active_config.kafka_listen,
             http=self.http_address or self._active_config.http,
         )
@@ -270,7 +273,7 @@ class EmbeddedBroker:
         environment = Environment(clock.now_ms, steady_s=steady_clock_s, unmocked_ms=unmocked_ms)
         async with Broker(config, doors=environment, log_stream=self._log_stream) as broker:
             self.broker = broker
-            self.address = broker.address
+            self.address, self.listener_addresses = broker.address, broker.listener_addresses
             self.kafka_address = broker.kafka_address
             self.http_address = broker.http_address
             self._loop = asyncio.get_running_loop()

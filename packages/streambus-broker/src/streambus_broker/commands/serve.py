@@ -128,6 +128,8 @@ async def _serve(config: BrokerConfig, log_stream: TextIO) -> bool:
         text = f"listening on {broker.address}\n"
         if config.has_kafka_port:
             text += f"listening for Kafka's clients on {broker.kafka_address}\n"
+        for name, address in broker.listener_addresses.items():
+            text += f"listening as {name} on {address}\n"
         with contextlib.suppress(OSError):  # a full or closed stream must not stop the broker
             os.write(sys.stdout.fileno(), text.encode())
         notify("READY=1")

@@ -14,6 +14,8 @@ def split_address(text: str) -> tuple[str, int]:
     Raises:
         ValueError: The address is malformed, or the port is not within 0 to 65535.
     """
+    if "," in text or "://" in text:
+        raise ValueError("is not a single HOST:PORT (named addresses belong in listeners)")
     host, colon, port_text = text.rpartition(":")
     if not colon or not host:
         raise ValueError("is not of the form HOST:PORT")

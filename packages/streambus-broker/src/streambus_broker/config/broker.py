@@ -16,6 +16,15 @@ from streambus_broker.config.addresses import (
     parse_voters,
     split_address,
 )
+from streambus_broker.config.listeners import (
+    DEFAULT,
+    KAFKA,
+    check_listeners,
+    parse_listeners,
+    parse_names,
+    shared_addresses,
+    unknown_names,
+)
 from streambus_broker.config.table import (
     DAY_MS,
     GIB,
@@ -121,6 +130,26 @@ class BrokerConfig(ConfigAliases):
         "HOST:PORT advertised to clients; empty means the listen address, unless that is "
         "a wildcard address",
         check=check_optional_address,
+    )
+    listeners: str = setting(
+        "",
+        "further listeners, as NAME://HOST:PORT,...; clients get the advertised addresses of the "
+        "listener that they connect to",
+        check=check_listeners,
+    )
+    advertised_listeners: str = setting(
+        "",
+        "advertised addresses of listeners, as NAME://HOST:PORT,...; a listener that is left out "
+        "advertises its bound address",
+        check=check_listeners,
+    )
+    inter_broker_listener: str = setting(
+        DEFAULT, "name of the listener that other brokers connect to; 'default' is listen"
+    )
+    sasl_plaintext_listeners: str = setting(
+        "",
+        "names of the listeners that also accept SASL_PLAINTEXT: clients log in, but nothing is "
+        "encrypted",
     )
     kafka_listen: str = setting(
         DefaultString(OFF),
@@ -492,6 +521,7 @@ class BrokerConfig(ConfigAliases):
             )
             for key, value in (
                 ("listen", self.listen),
+                *(("listeners", each) for each in parse_listeners(self.listeners).values()),
                 ("kafka_listen", self.kafka_listen or OFF),
                 ("http", self.http or OFF),
             )
@@ -499,6 +529,7 @@ class BrokerConfig(ConfigAliases):
             and value != OFF
             and not is_loopback(split_address(value)[0])
         ]
+        problems += self._listener_problems()
         oauth = {"oauth_issuer": self.oauth_issuer, "oauth_audience": self.oauth_audience}
         oauth["oauth_keys"] = self.oauth_keys
         if any(oauth.values()) or self.oauth_keys_ca or self.oauth_keys_token:
@@ -522,7 +553,9 @@ class BrokerConfig(ConfigAliases):
                 SettingError("node_id", self.node_id, "is not among the voters", remedy)
             )
         voters = parse_voters(self.voters) if self.voters else {}
-        own_addresses = {split_address(each) for each in (self.listen, self.advertise) if each}
+        own_addresses = set(
+            map(split_address, (self.listen, *self.advertised_addresses().values()))
+        )
         for number, address in voters.items():
             if number != self.node_id and address in own_addresses:
                 remedy = f"is this broker {number}? Then node_id = {number} (--node-id {number})"
@@ -530,6 +563,31 @@ class BrokerConfig(ConfigAliases):
                 problems.append(SettingError("node_id", self.node_id, problem, remedy))
         if problems:
             raise ConfigError(problems)
+
+    def _listener_problems(self) -> list[SettingError]:
+        listeners = self.listen_addresses()
+        used = {
+            "advertised_listeners": list(parse_listeners(self.advertised_listeners)),
+            "inter_broker_listener": [self.inter_broker_listener.lower() or DEFAULT],
+            "sasl_plaintext_listeners": parse_names(self.sasl_plaintext_listeners),
+        }
+        problems = [*unknown_names(listeners, used), *shared_addresses("listeners", listeners)]
+        return problems or [*shared_addresses("advertised_listeners", self.advertised_addresses())]
+
+    def listen_addresses(self) -> dict[str, str]:
+        """Return the addresses of ``listen`` and ``listeners``, by listener name."""
+        return {DEFAULT: self.listen, **parse_listeners(self.listeners)}
+
+    def advertised_addresses(self) -> dict[str, str]:
+        """Return the address that each of those advertises; port 0 stands for the bound port."""
+        default = {} if self.advertise in ("", OFF) else {DEFAULT: self.advertise}
+        return self.listen_addresses() | default | parse_listeners(self.advertised_listeners)
+
+    def allows_sasl_plaintext(self, listener: str) -> bool:
+        """Whether the clients of a listener may log in without TLS."""
+        if listener == KAFKA:
+            return self.kafka_sasl_plaintext
+        return listener in parse_names(self.sasl_plaintext_listeners)
 
     def topic_defaults(self) -> TopicSettings:
         """Return the default topic settings."""

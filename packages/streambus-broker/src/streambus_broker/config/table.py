@@ -15,6 +15,7 @@ import dataclasses
 from functools import cache
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from streambus_broker.config.listeners import LIST_SETTINGS, flatten
 from streambus_broker.errors import ConfigError, SettingError
 from streambus_client.errors import InputError
 from streambus_client.inputs.quantities import parse_duration_ms, parse_integer, parse_size
@@ -167,7 +168,8 @@ def parse_settings(
     problems = []
     for key, value in values.items():
         try:
-            good[key] = parse_setting(table, key, value, source)
+            flat = flatten(value) if key in LIST_SETTINGS else value
+            good[key] = parse_setting(table, key, flat, source)
         except SettingError as problem:
             problems.append(problem)
     return good, problems

@@ -4,9 +4,15 @@ from __future__ import annotations
 
 from typing import Any, Self
 
+from streambus_broker.config.features import Feature
+from streambus_broker.config.listeners import DEFAULT, INTER_BROKER, KAFKA
 from streambus_protocol import NamedTuple
 
 NO_BROKER = -1
+_FIELDS_WRITTEN_MIN = 17  # later ones are omitted while empty, as in the releases without them
+
+AdvertisedListener = tuple[str, str, int, bool]
+"""A listener's name, its advertised host and port, and whether it also serves Kafka's protocol."""
 
 
 class BrokerRecord(NamedTuple):
@@ -18,8 +24,8 @@ class BrokerRecord(NamedTuple):
         incarnation: A random id of the running process. It is shared between brokers, and never
             sent to clients.
         storage_id: Identity of its data directory, generated when the directory was created.
-        host: The host at which clients and brokers reach it.
-        port: The port at which clients and brokers reach it.
+        host: The host at which other brokers reach it. For clients, see `address`.
+        port: The port at which other brokers reach it.
         rack: Its rack; None if it has none.
         fenced: The registration has ended: the broker leads nothing and counts as dead.
         leaving: The broker is shutting down gracefully; cleared by the next registration.
@@ -34,6 +40,7 @@ class BrokerRecord(NamedTuple):
             fall below min_insync_replicas. The flag is cleared after a successful trial write.
         kafka_host: The host advertised to Kafka clients.
         kafka_port: The port for Kafka clients; 0 without a Kafka listener.
+        listeners: Its listeners except ``kafka_listen``; empty if the other fields imply them.
     """
 
     broker_id: int
@@ -53,6 +60,7 @@ class BrokerRecord(NamedTuple):
     read_only: bool = False
     kafka_host: str = ""
     kafka_port: int = 0
+    listeners: tuple[AdvertisedListener, ...] = ()
 
     @property
     def can_lead(self) -> bool:
@@ -74,9 +82,28 @@ class BrokerRecord(NamedTuple):
         """Whether new replicas may be placed on the broker once it is alive."""
         return not self.maintenance and self.replaced_by == NO_BROKER
 
+    def address(self, listener: str, *, is_kafka: bool = False) -> tuple[str, int] | None:
+        """The address for a client that came through ``listener``; None if the broker has none.
+
+        If the default listener does not serve Kafka's protocol, ``kafka_listen`` stands in for it.
+        """
+        if listener == INTER_BROKER:
+            return self.host, self.port
+        is_shared = bool(self.kafka_port) and self.level_max >= Feature.LISTENERS.level
+        implied = ((DEFAULT, self.host, self.port, is_shared),)
+        for name, host, port, serves_kafka in self.listeners or implied:
+            if name == listener and (serves_kafka or not is_kafka):
+                return host, port
+        if is_kafka and self.kafka_port and listener in (DEFAULT, KAFKA):
+            return self.kafka_host, self.kafka_port
+        return None
+
     def row(self) -> list[Any]:
         """Encode the record as a list for msgpack."""
-        return list(self)
+        row = list(self)
+        while len(row) > _FIELDS_WRITTEN_MIN and not row[-1]:
+            row.pop()
+        return row
 
     @classmethod
     def from_row(cls, row: Any) -> Self:
@@ -85,4 +112,5 @@ class BrokerRecord(NamedTuple):
         Raises:
             TypeError: The row is not a broker record.
         """
-        return cls(*row[:17])
+        record = cls(*row[: len(cls._fields)])
+        return record._replace(listeners=tuple((n, h, p, k) for n, h, p, k in record.listeners))

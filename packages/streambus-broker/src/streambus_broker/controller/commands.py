@@ -125,6 +125,7 @@ class RegisterBroker:
             no record of allocating that id, which indicates lost metadata; otherwise 0.
         repaired_ends: (partition id, end offset) of each log that was repaired. Sent only in a
             single-broker cluster.
+        listeners: The advertised listeners: see `BrokerRecord`.
     """
 
     broker_id: int
@@ -144,6 +145,7 @@ class RegisterBroker:
     stamp: int = _since(Feature.LOG_COMPARISON, default=0)
     unknown_id_max: int = _since(Feature.LOG_COMPARISON, default=0)
     repaired_ends: tuple[tuple[int, int], ...] = _since(Feature.LOG_COMPARISON, default=())
+    listeners: tuple[tuple[str, str, int, bool], ...] = _since(Feature.LISTENERS, default=())
 
 
 @_command(26, Feature.LOSS_REPORTS)

@@ -58,6 +58,7 @@ def register(state: ClusterState, index: int, command: c.RegisterBroker) -> Meta
         read_only=known is not None and known.read_only and not lost_disk,
         kafka_host=command.kafka_host,
         kafka_port=command.kafka_port,
+        listeners=command.listeners,
     )
     electable, short_logs = state.electable(broker), set(command.short_logs)
     is_proven = known is None or known.incarnation in (command.incarnation, command.stopped_cleanly)

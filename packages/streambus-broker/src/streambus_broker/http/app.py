@@ -119,7 +119,8 @@ async def serve_http(broker: BrokerView, listener: socket.socket) -> None:
         credentials = None  # a cluster that is migrating to TLS secures this port last
         app = check_origin(app)
         if ip_address(listener.getsockname()[0]).is_loopback:
-            app = HostCheck(app, split_address(broker.node.config.advertise or "localhost:0")[:1])
+            advertised = broker.node.config.advertised_addresses().values()
+            app = HostCheck(app, tuple(split_address(each)[0] for each in advertised))
     config = uvicorn.Config(
         app,
         log_config=None,

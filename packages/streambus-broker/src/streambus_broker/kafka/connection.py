@@ -263,7 +263,7 @@ class KafkaConnection(Connection):
         self, node: Node, pipeline: Pipeline, groups: KafkaGroups, propose: Propose
     ) -> None:
         super().__init__(node.server)
-        self.first_bytes, self.is_on_kafka_port = None, True
+        self.first_bytes = None
         self._groups = groups
         self._propose = propose
         self._node = node
@@ -305,8 +305,7 @@ class KafkaConnection(Connection):
     @property
     def accepts_secrets(self) -> bool:
         """Whether the client may log in by sending its password or token."""
-        allows_plaintext = self.is_on_kafka_port and self._node.config.kafka_sasl_plaintext
-        return self.is_encrypted or allows_plaintext
+        return self.is_encrypted or self._node.config.allows_sasl_plaintext(self.listener)
 
     @property
     def is_backed_up(self) -> bool:
@@ -527,7 +526,7 @@ class KafkaConnection(Connection):
             except RefusedError as error:
                 refused = error
         translation = spec.translation(request, version, self._node)
-        translation.caller = self.principal
+        translation.caller, translation.listener = self.principal, self.listener
         if isinstance(translation, SaslAuthenticate):
             translation.use_mechanism(self._mechanism)
         make = TokenCall if header is TOKEN_HEADER else KafkaCall

@@ -109,7 +109,7 @@ class FetchTranslation(Translation):
         outcomes = iter(found)
         # Aborted batches are already filtered out. Null means that they were not searched for.
         aborted = () if self.native.committed else None
-        topics, converter = [], ResultConverter(self.node, self.version)
+        topics, converter = [], ResultConverter(self.node, self.version, self.listener)
         for topic in self.request.topics:
             responses = []
             for one in topic.partitions:
@@ -173,9 +173,9 @@ class ResultConverter:
         hints: The new leaders that the results name.
     """
 
-    def __init__(self, node: Node, version: int) -> None:
+    def __init__(self, node: Node, version: int, listener: str) -> None:
         self.remaining_bytes = TRANSLATED_BYTES_MAX
-        self.hints = LeaderHints(node)
+        self.hints = LeaderHints(node, listener)
         self._node = node
         self._version = version
         self._offsets = OffsetRecords(node.state)

@@ -138,7 +138,7 @@ class KafkaSession(ConsumerSession):
         self._topics: dict[bytes, _Topic] = {}
         self._metadata_index = node.state.index
         self._trailer: bytes | None = None  # the last request's bytes after its topics
-        self._converter = ResultConverter(node, wire.version)
+        self._converter = ResultConverter(node, wire.version, connection.listener)
 
     def continues(self, wire: FetchWire, committed: bool, session_id: int, epoch: int) -> bool:
         """Whether the request is the next in this fetch session, and the session is valid."""

@@ -22,19 +22,27 @@ class Endpoint(NamedTuple):
     rack: str | None
 
 
+def find_endpoint(node: Node, broker_id: int, listener: str) -> Endpoint | None:
+    """Return a broker's address for the Kafka clients of a listener; None if it has none."""
+    address = node.address_of(broker_id, listener, is_kafka=True)
+    return address and Endpoint(broker_id, *address, node.state.brokers[broker_id].rack)
+
+
 class LeaderHints:
     """The new leaders reported in one response.
 
     Args:
         node: This broker.
+        listener: The name of the client's listener.
 
     Attributes:
         endpoints: The addresses of those leaders.
     """
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: Node, listener: str) -> None:
         self.endpoints: dict[int, Endpoint] = {}
         self._node = node
+        self._listener = listener
 
     def current_leader(self, topic: str, partition: int, code: int) -> tuple[int, int] | None:
         """Return the current leader and leader epoch of a partition that failed with ``code``.
@@ -48,10 +56,8 @@ class LeaderHints:
         if known is None or not 0 <= partition < len(known.partitions):
             return None
         record = known.partitions[partition]
-        broker = state.brokers.get(record.leader)
-        if broker is None or not broker.kafka_port or record.leader == self._node.config.node_id:
+        endpoint = find_endpoint(self._node, record.leader, self._listener)
+        if endpoint is None or record.leader == self._node.config.node_id:
             return None
-        self.endpoints[broker.broker_id] = Endpoint(
-            broker.broker_id, broker.kafka_host, broker.kafka_port, broker.rack
-        )
+        self.endpoints[record.leader] = endpoint
         return record.leader, record.leader_epoch

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 from streambus_broker.controller.topics import check_topic_name
 from streambus_broker.errors import RefusedError
 from streambus_broker.kafka.large_responses import SlicedTranslation
+from streambus_broker.kafka.leader_hints import Endpoint, find_endpoint
 from streambus_broker.kafka.topic_ids import NO_ID, names_by_id
 from streambus_broker.kafka.translation import Translation, kafka_code
 from streambus_protocol import (
@@ -24,7 +25,6 @@ from streambus_protocol.kafka.messages import describe_cluster, metadata
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from streambus_broker.controller.brokers import BrokerRecord
     from streambus_broker.network.steps import Steps
     from streambus_broker.partitions.node import Node
 
@@ -33,11 +33,14 @@ _NULL_NAME_VERSION = 12
 _BROKER_ENDPOINT, _CONTROLLER_ENDPOINT = 1, 2
 
 
-def _kafka_brokers(node: Node, *, include_fenced: bool = False) -> Iterator[BrokerRecord]:
-    """The brokers that listen for Kafka clients; by default, only the live ones."""
+def _kafka_brokers(
+    node: Node, listener: str, *, include_fenced: bool = False
+) -> Iterator[Endpoint]:
+    """The brokers that serve Kafka clients on a listener; by default, only the live ones."""
     for broker in node.state.brokers.values():
-        if broker.kafka_port and (include_fenced or not broker.fenced):
-            yield broker
+        endpoint = find_endpoint(node, broker.broker_id, listener)
+        if endpoint and (include_fenced or not broker.fenced):
+            yield endpoint
 
 
 class MetadataTranslation(SlicedTranslation):
@@ -64,7 +67,7 @@ class MetadataTranslation(SlicedTranslation):
 
     def response_steps(self, found: Any, throttle_ms: int) -> Steps[metadata.MetadataResponse]:
         """Report the partitions' leaders, and the brokers' addresses for Kafka clients."""
-        brokers = {one.broker_id: one for one in _kafka_brokers(self.node)}
+        brokers = {one.node_id: one for one in _kafka_brokers(self.node, self.listener)}
         topics = {one.name: one for one in found.topics}
         names = [(name, NO_ID) for name in topics] if self.native.topics is None else self._names
         responses = []
@@ -76,12 +79,7 @@ class MetadataTranslation(SlicedTranslation):
             yield
         return metadata.MetadataResponse(
             throttle_ms,
-            tuple(
-                metadata.MetadataResponseBroker(
-                    one.broker_id, one.kafka_host, one.kafka_port, one.rack
-                )
-                for one in brokers.values()
-            ),
+            tuple(metadata.MetadataResponseBroker(*one) for one in brokers.values()),
             found.cluster_id,
             self.node.config.node_id,  # every broker serves the requests meant for a controller
             tuple(responses),
@@ -196,9 +194,11 @@ class DescribeClusterTranslation(Translation):
             return describe_cluster.DescribeClusterResponse(throttle_ms, code, detail)
         brokers = tuple(
             describe_cluster.DescribeClusterBroker(
-                one.broker_id, one.kafka_host, one.kafka_port, one.rack, one.fenced
+                *one, self.node.state.brokers[one.node_id].fenced
             )
-            for one in _kafka_brokers(self.node, include_fenced=self.request.include_fenced_brokers)
+            for one in _kafka_brokers(
+                self.node, self.listener, include_fenced=self.request.include_fenced_brokers
+            )
         )
         if isinstance(found, ErrorCode):
             return describe_cluster.DescribeClusterResponse(throttle_ms, kafka_code(found))

@@ -379,7 +379,10 @@ class ProduceCall(OrderedCall):
         correlation_id, response = decode_response(
             ProduceResponse, frame[4:], self.version, entries_max=len(frame)
         )
-        hints, outcomes = LeaderHints(self._node), enumerate(results, start)
+        hints, outcomes = (
+            LeaderHints(self._node, self.connection.listener),
+            enumerate(results, start),
+        )
 
         def completed(topic: str | bytes, one: PartitionProduceResponse) -> Any:
             index, (error, detail, *_) = next(outcomes)

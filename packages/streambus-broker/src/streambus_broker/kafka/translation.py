@@ -5,6 +5,7 @@ from __future__ import annotations
 from functools import cache
 from typing import TYPE_CHECKING, Any, ClassVar
 
+from streambus_broker.config.listeners import KAFKA
 from streambus_broker.errors import RefusedError
 from streambus_broker.kafka.acls import authorized_operations
 from streambus_protocol import ErrorCode
@@ -37,6 +38,7 @@ class Translation:
             None if ``native`` already has them all.
         has_large_response: Whether Kafka's response is large even if the native one is not.
         caller: The authenticated caller; set before the request is served.
+        listener: The name of the caller's listener; set with ``caller``.
     """
 
     api: ClassVar[ApiKey]
@@ -44,6 +46,7 @@ class Translation:
     native: Any
     request_to_authorize: Any = None
     caller: Principal | None = None
+    listener = KAFKA
     has_large_response = False
 
     def __init__(self, request: Any, version: int, node: Node) -> None:

@@ -109,7 +109,11 @@ class SourceHandlers:
         coordination = state.topics.get(COORDINATION_TOPIC)
         return LinkTopicsResponse(
             state.cluster.cluster_id,
-            tuple(BrokerInfo(b.broker_id, b.host, b.port, b.rack) for b in state.brokers.values()),
+            tuple(
+                BrokerInfo(number, *address, each.rack)
+                for number, each in state.brokers.items()
+                if (address := self._node.address_of(number, call.connection.listener))
+            ),
             () if coordination is None else tuple(each.leader for each in coordination.partitions),
             patterns,
             groups,

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import math
+from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from streambus_broker.config.features import Feature
@@ -125,6 +126,8 @@ class Registration:
             if node.registration is None and not node.closing and not self._storage_failed():
                 await self._try_to_register()
                 continue
+            if self._has_unpublished_listeners():
+                await self._reregister()
             await self._keepalive()
             pause_s = self._control.keepalive_s
             self._earliest_keepalive_s = node.loop.time() + pause_s * _EARLY_SHARE
@@ -197,15 +200,16 @@ class Registration:
                 continue
             self._find_controller(response)
             node_id, address = node.config.node_id, node.advertised
+            own = {address, *(each[1:3] for each in node.listeners)}
             for each in response.members:
                 alive = each.broker_id == node_id and each.state in ACTIVE_STATES
-                if alive and (each.host, each.port) != address:
+                if alive and (each.host, each.port) not in own:
                     self._on_duplicate_id(
                         f"broker {node_id} is already here, at {each.host}:{each.port};"
                         " give each broker a node id and a data directory of its own"
                     )
                     return
-                if each.broker_id == node_id and (each.host, each.port) != address:
+                if each.broker_id == node_id and not alive and (each.host, each.port) != address:
                     await self._announce_address(response.controller)
             break
         self._refused_since_s = None
@@ -257,6 +261,37 @@ class Registration:
         """Whether the data tree has failed or the metadata log is full: keepalives stop then."""
         return self._node.storage.is_final or self._quorum.full is not None
 
+    def _has_unpublished_listeners(self) -> bool:
+        """Whether this broker registered before the cluster's level allowed named listeners."""
+        node, me = self._node, self._node.registration
+        if me is None or me.listeners == node.listeners or node.closing or self._storage_failed():
+            return False
+        return node.state.cluster.level >= Feature.LISTENERS.level
+
+    async def _add_listeners(self, command: c.RegisterBroker) -> c.RegisterBroker:
+        """Add the listeners to a registration, if the cluster's level allows them.
+
+        Otherwise the only address has to be the default listener's, because clients get it too.
+        """
+        node, level = self._node, Feature.LISTENERS.level
+        if not node.state.cluster.cluster_id:
+            await self._quorum.propose(_bootstrap_command(node.random))
+        elif node.state.cluster.level < level and not await self._quorum.catch_up(
+            REQUEST_TIMEOUT_S
+        ):
+            raise RefusedError(ErrorCode.NO_QUORUM, "the cluster's level is not known yet")
+        if node.state.cluster.level >= level:
+            return replace(command, listeners=node.listeners)
+        if node.config.listeners:
+            node.cluster_logger.warning(
+                "register",
+                f"other brokers learn of this broker's listeners only at cluster level {level}:"
+                " run `streambus cluster upgrade --finalize`",
+                sparse=True,
+            )
+        _, host, port, _ = node.listeners[0]
+        return replace(command, host=host, port=port)
+
     async def _register(self) -> None:
         node, quorum = self._node, self._quorum
         host, port = node.advertised
@@ -274,6 +309,8 @@ class Registration:
             *node.kafka_advertised,
         )
         command = await add_recovery_info(node, quorum, command)
+        if node.listeners:
+            command = await self._add_listeners(command)
         bootstrap: list[c.Command] = []
         if not node.state.cluster.cluster_id:
             bootstrap.append(_bootstrap_command(node.random))

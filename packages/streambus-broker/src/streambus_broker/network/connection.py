@@ -24,6 +24,7 @@ from collections import deque
 from typing import TYPE_CHECKING, Any, ClassVar, cast
 
 from streambus_broker.clocks import perf_counter_ns
+from streambus_broker.config.listeners import DEFAULT
 from streambus_broker.errors import RefusedError
 from streambus_broker.network.detection import is_kafka
 from streambus_protocol import (
@@ -160,11 +161,11 @@ class Connection(asyncio.Protocol):
         "has_session",
         "is_closed_by_broker",
         "is_handshake_done",
-        "is_on_kafka_port",
         "is_peer",
         "is_verifying_login",
         "keys",
         "last_active_tick",
+        "listener",
         "login",
         "opened_tick",
         "pending",
@@ -180,6 +181,7 @@ class Connection(asyncio.Protocol):
         self.server = server
         self.transport: asyncio.Transport = cast("asyncio.Transport", None)
         self.address = ""  # empty until admitted
+        self.listener = DEFAULT  # selects the brokers' addresses in responses
         self.client_id = ""  # selects the client quotas
         self.exceeded_limit = ""  # the connection limit exceeded, if it uses a reserved slot
         self.principal: Principal | None = None  # the authenticated identity
@@ -189,7 +191,6 @@ class Connection(asyncio.Protocol):
         self.is_closed_by_broker = False  # the broker has ended the connection, not the client
         self.is_handshake_done = False  # the handshake was done
         self.first_bytes: bytes | None = b""  # None once the protocol is settled
-        self.is_on_kafka_port = False  # the client came through ``kafka_listen``
         self.is_peer = False  # the client is another broker
         self.ready = False  # the login is done too, or not needed
         self.login: Any = None  # the login in progress: see `requests.logins`

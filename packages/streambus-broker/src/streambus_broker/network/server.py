@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, Protocol, cast
 
 from streambus_broker.clocks import perf_counter_ns
 from streambus_broker.config.addresses import join_address, split_address
+from streambus_broker.config.listeners import DEFAULT, KAFKA
 from streambus_broker.errors import AddressInUseError, ConfigError, SettingError
 from streambus_broker.network.admission import ConnectionQuotas, IncomingConnection
 from streambus_broker.network.busy_poll import BusyPoll, core_count
@@ -130,32 +131,47 @@ class DataServer:
 
     # --- lifecycle -----------------------------------------------------------------------------
 
-    async def listen(self) -> str:
-        """Open the port; return the address as bound.
+    async def listen(self) -> dict[str, str]:
+        """Open ``listen`` and ``listeners``; return the addresses as bound, by listener name.
 
         Raises:
-            AddressInUseError: The address cannot be bound.
+            AddressInUseError: An address cannot be bound.
+            ConfigError: SASL is requested on a broker without authentication.
         """
-        return await self.open_port(self._config.listen, "listen", lambda: Connection(self))
+        for key in ("kafka_sasl_plaintext", "sasl_plaintext_listeners"):
+            if self.credentials is None and (value := getattr(self._config, key)):
+                # The port would be open to everybody.
+                problem = "needs authentication, which is disabled without certificates"
+                remedy = "run `streambus security init`"
+                raise ConfigError([SettingError(key, value, problem, remedy)])
+        return {
+            name: await self.open_port(address, name, lambda: Connection(self))
+            for name, address in self._config.listen_addresses().items()
+        }
 
-    async def open_port(self, address: str, name: str, make: Callable[[], Connection]) -> str:
+    async def open_port(self, address: str, name: str, create: Callable[[], Connection]) -> str:
         """Listen on an address; return it as bound.
 
         Args:
             address: ``host:port``; port 0 picks a free port.
-            name: The name of the address's setting, for the error message.
-            make: Creates the connection object for a new client.
+            name: The listener's name.
+            create: Creates the connection object for a new client.
 
         Raises:
             AddressInUseError: The address cannot be bound.
-            ConfigError: SASL is requested on a broker without authentication.
         """
+
+        def make() -> Connection:
+            connection = create()
+            connection.listener = name
+            return connection
+
+        key = {DEFAULT: "listen", KAFKA: "kafka_listen"}.get(name, "listeners")
         if self.credentials is not None:
             from streambus_broker.network.secure_port import SecurePort  # ssl is slow to import
 
-            listener, bound = bind(address, name)
+            listener, bound = bind(address, key)
             timeout_s = self._config.handshake_timeout_ms / 1000
-            is_native = name == "listen"
             self._ports.append(
                 SecurePort(
                     self,
@@ -163,20 +179,16 @@ class DataServer:
                     make,
                     self.credentials,
                     timeout_s,
-                    is_native=is_native,
-                    allows_plaintext=not is_native and self._config.kafka_sasl_plaintext,
+                    is_native=name != KAFKA,
+                    allows_plaintext=self._config.allows_sasl_plaintext(name),
                 )
             )
             return bound
-        if self._config.kafka_sasl_plaintext:  # the port would be open to everybody
-            problem = "needs authentication, which is disabled without certificates"
-            remedy = "run `streambus security init`"
-            raise ConfigError([SettingError("kafka_sasl_plaintext", True, problem, remedy)])
         host, port = split_address(address)
         try:
             opened = await self._loop.create_server(make, host, port, backlog=self._backlog)
         except OSError as exc:
-            raise AddressInUseError(address, name, exc.strerror or str(exc)) from exc
+            raise AddressInUseError(address, key, exc.strerror or str(exc)) from exc
         self._ports.append(opened)
         return join_address(host, opened.sockets[0].getsockname()[1])
 
@@ -229,7 +241,7 @@ class DataServer:
         else:
             old.abort()
             return
-        new.transport, new.address, new.is_on_kafka_port = transport, old.address, False
+        new.transport, new.address, new.listener = transport, old.address, old.listener
         new.principal, new.expiry_tick = old.principal, old.expiry_tick
         new.channel_binding = old.channel_binding
         del self.connections[old]

@@ -63,7 +63,7 @@ if TYPE_CHECKING:
 
     from streambus_broker.config.broker import BrokerConfig
     from streambus_broker.config.topics import TopicSettings
-    from streambus_broker.controller.brokers import BrokerRecord
+    from streambus_broker.controller.brokers import AdvertisedListener, BrokerRecord
     from streambus_broker.controller.records import PartitionRecord, TopicRecord
     from streambus_broker.controller.settings_resolver import SettingsResolver
     from streambus_broker.controller.state import ClusterState, MetadataDelta
@@ -119,7 +119,8 @@ class Node:
         disk: Refuses records on a nearly full disk, or in a vanished directory.
         stamps: Detects whether the data directory was replaced by an older copy.
         repaired: The logs that may have gaps after a repair.
-        advertised: ``(host, port)`` advertised to clients.
+        advertised: ``(host, port)`` advertised to other brokers.
+        listeners: The advertised listeners, as in `BrokerRecord`.
         kafka_advertised: ``(host, port)`` advertised to Kafka clients; port 0 without a Kafka
             listener.
         closing: True from the beginning of the shutdown.
@@ -198,6 +199,7 @@ class Node:
         self.repaired = RepairedLogs(store.tree)
         self.advertised = ("127.0.0.1", 0)
         self.kafka_advertised = ("", 0)
+        self.listeners: tuple[AdvertisedListener, ...] = ()
         self.may_have_strays = True
         self.closing = self.rewind_failed = False
         self.leads_until_s = NEVER_S
@@ -223,6 +225,17 @@ class Node:
         if record is None or record.incarnation != self.incarnation or record.fenced:
             return None
         return record
+
+    def address_of(
+        self, broker_id: int, listener: str, *, is_kafka: bool = False
+    ) -> tuple[str, int] | None:
+        """A broker's address for the clients of a listener; None if either is unknown."""
+        record = self.state.brokers.get(broker_id)
+        if record is None:
+            return None
+        if self.listeners and broker_id == self.config.node_id:  # possibly not yet registered
+            record = record._replace(listeners=self.listeners)
+        return record.address(listener, is_kafka=is_kafka)
 
     @property
     def is_caught_up(self) -> bool:

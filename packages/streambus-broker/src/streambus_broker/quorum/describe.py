@@ -4,20 +4,25 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from streambus_broker.config.listeners import DEFAULT
 from streambus_broker.controller import votes
 from streambus_broker.controller.describe import member_state, partition_problems
 from streambus_protocol import ClusterMember, DescribeClusterResponse, ErrorCode
 from streambus_raft.errors import StoppedError
 
 if TYPE_CHECKING:
-    from streambus_broker.controller.state import ClusterState
+    from streambus_broker.partitions.node import Node
     from streambus_broker.quorum.metadata import MetadataQuorum
 
 UNHEALTHY_PARTITIONS_MAX = 1_000  # partitions per response; the total is reported separately
 
 
-def describe_cluster(state: ClusterState, quorum: MetadataQuorum) -> DescribeClusterResponse:
-    """The response to DESCRIBE_CLUSTER; during start-up it has only the quorum's name."""
+def describe_cluster(node: Node, quorum: MetadataQuorum, listener: str) -> DescribeClusterResponse:
+    """The response to DESCRIBE_CLUSTER; during start-up it has only the quorum's name.
+
+    A member that lacks the caller's listener is shown with the address of its default listener.
+    """
+    state = node.state
     try:
         status = quorum.server.metrics().status
     except StoppedError:
@@ -38,11 +43,12 @@ def describe_cluster(state: ClusterState, quorum: MetadataQuorum) -> DescribeClu
         number = broker.broker_id
         voter = number in membership.voters
         role = "voter" if voter else "learner" if number in membership.members() else "none"
+        address = node.address_of(number, listener) or node.address_of(number, DEFAULT)
+        assert address is not None
         members.append(
             ClusterMember(
                 number,
-                broker.host,
-                broker.port,
+                *address,
                 broker.rack,
                 broker.epoch,
                 member_state(broker),

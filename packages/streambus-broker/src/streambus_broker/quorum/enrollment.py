@@ -18,7 +18,7 @@ import ssl
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from streambus_broker.config.addresses import is_wildcard_address, split_address
+from streambus_broker.config.addresses import OFF, is_wildcard_address, split_address
 from streambus_broker.network.peers import PeerConnection, PeerError
 from streambus_broker.quorum.bootstrap import JOIN_RETRY_FOR_S, JOIN_TIMEOUT_S, JoinError
 from streambus_broker.security.join_token import TokenText, ca_fingerprint
@@ -143,7 +143,12 @@ def _write(folder: Path, files: dict[str, bytes]) -> None:
 
 def _hosts(config: BrokerConfig) -> tuple[str, ...]:
     """The host names and addresses at which clients reach this broker."""
-    reported = [split_address(each)[0] for each in (config.advertise, config.listen) if each]
+    addresses = (
+        *config.advertised_addresses().values(),
+        *config.listen_addresses().values(),
+        config.kafka_advertise,
+    )
+    reported = [split_address(each)[0] for each in addresses if each not in ("", OFF)]
     named = [host for host in reported if not is_wildcard_address(host)]
     return tuple(
         dict.fromkeys([*_LOOPBACK_HOSTS, *named, socket.gethostname(), os.uname().nodename])

@@ -7,6 +7,7 @@ from collections.abc import Coroutine
 from typing import TYPE_CHECKING, Any
 
 from streambus_broker._version import __version__
+from streambus_broker.config.listeners import INTER_BROKER
 from streambus_broker.controller.acl_checks import is_allowed
 from streambus_broker.errors import RefusedError
 from streambus_broker.network.calls import TimeSlice
@@ -89,6 +90,8 @@ class MetadataApi:
             connection.is_peer = request.client_name == BROKER_NAME and node.server.may_be_broker(
                 connection
             )
+            if connection.is_peer:
+                connection.listener = INTER_BROKER
             if connection.exceeded_limit and not connection.is_peer:
                 node.server.refuse_reserved(connection)
             else:
@@ -160,7 +163,9 @@ class MetadataApi:
             known = all(name in topics for name in request.topics)
         if not known:
             return self._catch_up_and_describe(call, request)
-        return TimeSlice(self._node.server, self._node.steady_s).start(self._describe(request))
+        return TimeSlice(self._node.server, self._node.steady_s).start(
+            self._describe(call, request)
+        )
 
     async def _catch_up_and_describe(
         self, call: Call, request: MetadataRequest
@@ -173,7 +178,7 @@ class MetadataApi:
         time_slice = TimeSlice(node.server, node.steady_s)
         if request.topics is None:
             await time_slice.wait()  # many listings may have caught up at once
-            return await time_slice.run(self._describe(request))
+            return await time_slice.run(self._describe(call, request))
         missing = [name for name in request.topics if name not in node.state.topics]
         if COORDINATION_TOPIC in missing and not node.closing:
             missing.remove(COORDINATION_TOPIC)
@@ -186,20 +191,24 @@ class MetadataApi:
             )
         # A stale copy cannot tell that a topic does not exist.
         unknown = ErrorCode.UNKNOWN_TOPIC if fresh else ErrorCode.LEADER_NOT_AVAILABLE
-        return await time_slice.run(self._describe(request, unknown))
+        return await time_slice.run(self._describe(call, request, unknown))
 
     def _describe(
-        self, request: MetadataRequest, unknown: ErrorCode = ErrorCode.UNKNOWN_TOPIC
+        self, call: Call, request: MetadataRequest, unknown: ErrorCode = ErrorCode.UNKNOWN_TOPIC
     ) -> Steps[MetadataResponse]:
         state = self._node.state
         names = sorted(state.topics) if request.topics is None else request.topics
         check_duplicates([name for name in request.topics or () if name in state.topics])
         records, alive = list(map(state.topics.get, names)), set(state.live_brokers)
+        listener, is_kafka = call.connection.listener, not call.connection.serves_brokers
         brokers = tuple(
-            BrokerInfo(each.broker_id, each.host, each.port, each.rack)
-            for each in state.brokers.values()
+            BrokerInfo(number, *address, each.rack)
+            for number, each in state.brokers.items()
             if not each.fenced
+            and (address := self._node.address_of(number, listener, is_kafka=is_kafka))
         )
+        # Kafka's protocol has an error of its own for a leader without the listener.
+        unlisted = set() if is_kafka else alive.difference(each.broker_id for each in brokers)
         controller = self._quorum.controller
         topics: list[TopicInfo] = []
         for name, record in zip(names, records, strict=True):
@@ -208,21 +217,23 @@ class MetadataApi:
             if record is None:
                 topics.append(TopicInfo(unknown, name, b"", ()))
             else:
-                topics.append((yield from self._topic(record, alive)))
+                topics.append((yield from self._topic(record, alive, unlisted)))
         return MetadataResponse(
             state.cluster.cluster_id,
-            -1 if controller is None else controller,
+            -1 if controller is None or controller in unlisted else controller,
             brokers,
             tuple(topics),
         )
 
     @staticmethod
-    def _topic(topic: TopicRecord, alive: set[int]) -> Steps[TopicInfo]:
+    def _topic(topic: TopicRecord, alive: set[int], unlisted: set[int]) -> Steps[TopicInfo]:
         partitions = yield from collect_in_steps(
             PartitionInfo(
-                0 if record.leader >= 0 else ErrorCode.LEADER_NOT_AVAILABLE,
+                0
+                if record.leader >= 0 and record.leader not in unlisted
+                else ErrorCode.LEADER_NOT_AVAILABLE,
                 number,
-                record.leader,
+                -1 if record.leader in unlisted else record.leader,
                 record.leader_epoch,
                 record.replicas,
                 tuple(each for each in record.proven if each in alive),

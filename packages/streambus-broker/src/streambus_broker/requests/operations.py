@@ -94,10 +94,10 @@ class OperationsApi:
         self, call: Call, request: DescribeClusterRequest
     ) -> DescribeClusterResponse:
         """DESCRIBE_CLUSTER; waits briefly for up-to-date metadata."""
-        del call, request
+        del request
         if self._quorum.has_quorum:
             await self._quorum.catch_up(LISTING_CATCH_UP_S)
-        return describe_cluster(self._node.state, self._quorum)
+        return describe_cluster(self._node, self._quorum, call.connection.listener)
 
     # --- members -------------------------------------------------------------------------------
 

@@ -204,7 +204,7 @@ def operator_rows(
 ) -> Iterable[ApiHandler]:
     """The APIs that inspect and change brokers, replicas and quotas."""
     api, quotas = OperationsApi(node, quorum), QuotasApi(node.state, quorum)
-    health, report = _as_handler(lambda _: status.health()), _as_handler(status.report)
+    health, report = _as_handler(lambda _: status.health()), status.report
     cluster, set_factor = access.cluster, api.set_replication_factor
     return (
         _anybody(

@@ -6,10 +6,11 @@ from functools import cache
 from typing import TYPE_CHECKING, Any
 
 from streambus_broker._version import COMMIT, __version__
+from streambus_broker.config.listeners import DEFAULT
 from streambus_broker.controller.describe import placement_key
 from streambus_broker.controller.election import min_in_sync_of
 from streambus_broker.controller.topic_defaults import SETTING_NAMES
-from streambus_broker.network.calls import TimeSlice
+from streambus_broker.network.calls import Call, TimeSlice
 from streambus_broker.quorum.describe import describe_cluster
 from streambus_broker.status.queues import QueueMonitor
 from streambus_protocol import (
@@ -79,14 +80,17 @@ class StatusReporter:
         return HealthResponse(node_id, live, ready, uptime_ms, parts, __version__, COMMIT)
 
     def report(
-        self, request: BrokerStatusRequest
+        self, call: Call, request: BrokerStatusRequest
     ) -> BrokerStatusResponse | Coroutine[Any, Any, BrokerStatusResponse]:
         """Handle BROKER_STATUS."""
-        return TimeSlice(self._node.server, self._node.steady_s).start(self.status(request))
+        steps = self.status(request, call.connection.listener)
+        return TimeSlice(self._node.server, self._node.steady_s).start(steps)
 
-    def status(self, request: BrokerStatusRequest) -> Steps[BrokerStatusResponse]:
-        """The response to BROKER_STATUS."""
-        layout = (yield from self._layout()) if request.with_layout else None
+    def status(
+        self, request: BrokerStatusRequest, listener: str = DEFAULT
+    ) -> Steps[BrokerStatusResponse]:
+        """The response to BROKER_STATUS, with the addresses of a listener."""
+        layout = (yield from self._layout(listener)) if request.with_layout else None
         node, credentials = self._node, self._node.server.credentials
         own = (BrokerCondition(code, detail, (), -1) for code, detail in self._local_conditions())
         return BrokerStatusResponse(
@@ -102,9 +106,9 @@ class StatusReporter:
             layout,
         )
 
-    def _layout(self) -> Steps[ClusterLayout]:
+    def _layout(self, listener: str) -> Steps[ClusterLayout]:
         state, quorum = self._node.state, self._quorum
-        cluster = describe_cluster(state, quorum)
+        cluster = describe_cluster(self._node, quorum, listener)
         voters = () if cluster.error else tuple(sorted(quorum.membership.voters))
         return ClusterLayout(
             quorum.cluster_id, cluster.controller, cluster.applied, voters, cluster.members,
@@ -130,6 +134,11 @@ class StatusReporter:
             yield "voter_replaced", "its metadata log was replaced"
         for key in node.settings.conflicting_defaults:
             yield "defaults_conflict", SETTING_NAMES[key]
+        if (me := node.registration) is not None:
+            others = (each.listeners for each in node.state.brokers.values() if not each.fenced)
+            names = {name for each in (node.listeners, *others) for name, *_ in each}
+            if missing := sorted(name for name in names if me.address(name) is None):
+                yield "listener_missing", ", ".join(missing)
 
     def _peer_conditions(self) -> Iterator[BrokerCondition]:
         transport = self._quorum.transport

@@ -61,7 +61,9 @@ class AsyncConnectionPool:
             return await self._tasks.run_shared(
                 (self, address), partial(self._open, address, timeout_s)
             )
-        raise ConnectionLostError(str(address), "the connection attempt timed out")
+        error = ConnectionLostError(str(address), "the connection attempt timed out")
+        self._session.cluster.explain(address, error)
+        raise error
 
     async def _open(self, address: Address, timeout_s: float) -> AsyncConnection:
         session = self._session
@@ -73,6 +75,7 @@ class AsyncConnectionPool:
         connection = AsyncConnection(address, session)
         try:
             await connection.open(timeout_s)
+            session.cluster.note_connected(address)
             if not (self._tasks.closing or self._closed):  # a cancellation may come after `open`
                 self._tasks.start(connection.read)
                 if connection.session_s < math.inf:
@@ -80,6 +83,7 @@ class AsyncConnectionPool:
                 self._connections[address] = connection
                 return connection
         except ConnectionLostError as error:
+            session.cluster.explain(address, error)
             session.circuits.record_failure(address, error.reason, session.clock())
             raise
         except BaseException:  # a signal handler raised before the connection was handed over

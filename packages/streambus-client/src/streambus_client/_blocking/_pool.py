@@ -100,7 +100,9 @@ class ConnectionPool:
             if connection is not None:
                 try:
                     connection.open(timeout_s, self._session.endpoints)
+                    self._session.cluster.note_connected(address)
                 except (ConnectionLostError, RequestTimedOutError) as error:
+                    self._session.cluster.explain(address, error)
                     self.record_failure(address, error)
                     raise
                 except BaseException:

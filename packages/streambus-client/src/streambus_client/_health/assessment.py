@@ -1,8 +1,8 @@
 """Assesses the health of a cluster from gathered facts. Pure.
 
 Rules:
-    1. A broker is considered available only if it has responded. The metadata alone may be stale:
-       without a quorum, no broker is fenced.
+    1. A broker is considered available only if it has responded, or if a broker with a lease is
+       connected to it. The metadata alone may be stale: without a quorum, no broker is fenced.
     2. ``can_write``, ``can_read`` and ``can_lose_broker`` are each false exactly when a finding
        rules that capability out. So every negative result comes with a remedy.
     3. A lack of redundancy is a warning, because it may be intended. Its cause, such as a broker
@@ -14,6 +14,7 @@ from __future__ import annotations
 from collections import defaultdict
 from typing import TYPE_CHECKING, NamedTuple
 
+from streambus_client._addresses import Address
 from streambus_client._admin.cluster import PartitionTrouble
 from streambus_client._health.codes import (
     KINDS,
@@ -142,6 +143,10 @@ def _available_brokers(facts: ClusterFacts, statuses: _Statuses) -> _Availabilit
             available.serving.add(member.broker_id)
             if member.state != "read_only" and "storage" not in _failed_components(status.health):
                 available.writing.add(member.broker_id)
+        elif status is None and member.broker_id in facts.unreachable:
+            available.serving.add(member.broker_id)
+            if member.state != "read_only":
+                available.writing.add(member.broker_id)
     return available
 
 
@@ -160,9 +165,9 @@ def _check_quorum(
     facts: ClusterFacts, statuses: _Statuses, able: _Availability
 ) -> Iterator[HealthProblem]:
     layout, voters = facts.layout, set(facts.layout.voters)
-    majority, missing = len(voters) // 2 + 1, voters - set(facts.statuses)
+    majority, missing = len(voters) // 2 + 1, voters.difference(statuses, facts.unreachable)
     is_single = len(layout.members) == len(voters) == 1
-    working = {node for node in voters & able.serving if _can_vote(node, statuses[node])}
+    working = {n for n in voters & able.serving if n not in statuses or _can_vote(n, statuses[n])}
     if voters and len(voters - missing) < majority:
         detail = f"it needs {majority} of {len(voters)} voters, and lacks {name_brokers(missing)}"
         yield describe("no_quorum", detail, missing)
@@ -178,14 +183,21 @@ def _check_quorum(
 
 
 def _check_addresses(facts: ClusterFacts, statuses: _Statuses) -> Iterator[HealthProblem]:
-    """Report brokers that are down, and addresses at which another cluster responds."""
+    """Report brokers that are down or unreachable, and addresses of another cluster."""
     conditions = (each for status in statuses.values() for each in status.conditions)
     foreign = {each.detail for each in conditions if each.code == "second_cluster"}
     for address in sorted(foreign.union(facts.foreign)):
         yield describe("second_cluster", address)
     for member in facts.layout.members:
-        node, address = member.broker_id, f"{member.host}:{member.port}"
-        if member.state == "fenced" or node not in statuses:
+        node, address = member.broker_id, Address(member.host, member.port)
+        if node in facts.unreachable:
+            led = (
+                e for one in facts.layout.placements if one.leader == node for e in one.partitions
+            )
+            partitions = [TopicPartition(*each) for each in _filter_partitions(facts, led)]
+            detail = f"{address}: {facts.silent.get(node, 'no response was received')}"
+            yield describe("address_unreachable", detail, [node], partitions)
+        elif member.state == "fenced" or node not in statuses:
             reason = facts.silent.get(node, "it runs, but the controller has fenced it")
             if member.state == "fenced" and node not in statuses:
                 reason = "no response was received"
@@ -242,7 +254,8 @@ def _check_partitions(
 ) -> tuple[list[HealthProblem], list[PartitionTrouble]]:
     """Assess all partitions; merge those with the same problem and cause into one finding."""
     # Coordinators may still write when free disk space is below the minimum.
-    full = {n for n in able.serving if any(e.code == "disk_full" for e in statuses[n].conditions)}
+    responding = able.serving & statuses.keys()
+    full = {n for n in responding if any(e.code == "disk_full" for e in statuses[n].conditions)}
     coordinating = able._replace(writing=able.writing | full)
     grouped: dict[tuple[str, frozenset[int]], list[TopicPartition]] = defaultdict(list)
     problems = []

@@ -54,6 +54,12 @@ KINDS = {
         " them.",
         (WRITE, READ),
     ),
+    "address_unreachable": Kind(
+        "{brokers} runs, but its advertised address is unreachable from here: {detail}",
+        "Connect through a listener that is meant for this network, correct the broker's setting"
+        " advertise or advertised_listeners, or open the firewall.",
+        (WRITE, READ),
+    ),
     "partition_offline": Kind(
         "{partitions} {has} no leader; the election waits for {brokers}",
         "Bring back {brokers}. Otherwise elect another live replica, which can lose records: "
@@ -217,6 +223,12 @@ KINDS = {
         "{brokers} cannot connect to {detail}",
         "Check the network between them, and their advertised addresses.",
         (LOSE_BROKER,),
+        is_warning=True,
+    ),
+    "listener_missing": Kind(
+        "{brokers} has not registered the listener {detail}, whose clients cannot reach it",
+        "Give all brokers the same names in the setting listeners. After an upgrade, run"
+        " `streambus cluster upgrade --finalize`.",
         is_warning=True,
     ),
     "single_broker": Kind(

@@ -31,6 +31,7 @@ class ClusterFacts:
         links: the cluster's links; None if their state could not be fetched.
         is_limited: whether the observer lacks the permission to describe the cluster.
         topics: the only topics to assess; None for all.
+        unreachable: the brokers in ``silent`` that are known to run.
     """
 
     layout: ClusterLayout
@@ -40,6 +41,7 @@ class ClusterFacts:
     links: Sequence[LinkDescription] | None = ()
     is_limited: bool = False
     topics: Collection[str] | None = None
+    unreachable: Collection[int] = ()
 
 
 @dataclass(frozen=True, slots=True)

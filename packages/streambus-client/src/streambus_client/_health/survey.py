@@ -14,6 +14,7 @@ from streambus_client._arguments import validate_strs
 from streambus_client._health.assessment import assess_cluster
 from streambus_client._health.fallback import assemble_status
 from streambus_client._health.report import ClusterFacts
+from streambus_client._network.metadata import ADVERTISED_NOTE
 from streambus_client._network.operations import Parallel, Pause, RetryDeadline, request_one
 from streambus_client.errors import (
     BrokerUnreachableError,
@@ -42,8 +43,8 @@ if TYPE_CHECKING:
 STATUS_TIMEOUT_S = 3.0
 """The status request timeout, after which a broker is reported as down."""
 _SETTLE_S, _PAUSE_S = 2.0, 0.5
-_TRANSIENT_CODES = ("no_controller", "broker_not_ready")
-"""Problem codes that an election or a broker registration can cause briefly.
+_TRANSIENT_CODES = ("no_controller", "broker_not_ready", "address_unreachable")
+"""Problem codes that an election, a crash or a broker registration can cause briefly.
 
 They are reported only if they last longer than `_SETTLE_S`.
 """
@@ -79,6 +80,10 @@ def _assess(
     yield from survey.reach_any(deadline)
     while not_queried := survey.unqueried():
         yield from survey.query(not_queried)
+    if survey.unreachable():  # a broker may have been fenced while its response was awaited
+        yield from survey.query([survey.newest().address])
+        while not_queried := survey.unqueried():
+            yield from survey.query(not_queried)
     newest = survey.newest()
     layout = newest.layout
     alive = tuple(BrokerInfo(*each[:4]) for each in layout.members if each.state != "fenced")
@@ -92,7 +97,14 @@ def _assess(
     statuses, unresponsive = survey.by_node(layout)
     return assess_cluster(
         ClusterFacts(
-            layout, statuses, unresponsive, survey.foreign, links, newest.is_limited, chosen
+            layout,
+            statuses,
+            unresponsive,
+            survey.foreign,
+            links,
+            newest.is_limited,
+            chosen,
+            survey.unreachable(),
         )
     )
 
@@ -132,7 +144,8 @@ class _StatusCollector:
         results = yield Parallel([self._fetch_report(each) for each in addresses])
         for address, result in zip(addresses, results, strict=True):
             if isinstance(result, ClientError):
-                self._errors[address] = result
+                if address not in self._reports:
+                    self._errors[address] = result
             else:
                 cluster_id = result.layout.cluster_id
                 self._cluster_id = self._cluster_id or cluster_id
@@ -160,10 +173,7 @@ class _StatusCollector:
     def by_node(
         self, layout: ClusterLayout
     ) -> tuple[dict[int, BrokerStatusResponse], dict[int, str]]:
-        """Return the brokers' statuses, and the reason for each missing status, by node id.
-
-        Only a response from a broker's advertised address is used.
-        """
+        """Return the brokers' statuses, and the failures at advertised addresses, by node id."""
         statuses = {each.status.health.broker_id: each.status for each in self._reports.values()}
         unresponsive = {}
         for member in layout.members:
@@ -174,9 +184,22 @@ class _StatusCollector:
                 unresponsive[member.broker_id] = f"broker {found} responds there"
         # A removed broker may still run at a bootstrap address.
         own = {*layout.voters, *(each.broker_id for each in layout.members)} or set(statuses)
-        return {
-            n: each for n, each in statuses.items() if n in own and n not in unresponsive
-        }, unresponsive
+        return {n: each for n, each in statuses.items() if n in own}, unresponsive
+
+    def unreachable(self) -> set[int]:
+        """The brokers that run, but do not respond at their advertised addresses.
+
+        Such a broker has responded at another address, or a broker with a lease is connected to it.
+        """
+        newest = self.newest()
+        statuses, unresponsive = self.by_node(newest.layout)
+        running = unresponsive.keys() & statuses.keys()
+        # A limited report lists no connections, so it counts only beside a proven wrong address.
+        if newest.status.has_lease and (running or not newest.is_limited):
+            lost = {each.peer for status in statuses.values() for each in status.conditions}
+            registered = {e.broker_id for e in newest.layout.members if e.state != "fenced"}
+            running |= (registered - lost) & unresponsive.keys()
+        return running
 
     def links(self, address: Address) -> Operation[Sequence[LinkDescription] | None]:
         """The cluster's links; None if the broker does not describe them in time."""
@@ -203,4 +226,5 @@ class _StatusCollector:
 
     def _reason(self, address: Address) -> str:
         error = self._errors[address]
-        return str(getattr(error, "reason", error)).removeprefix(f"{address} ")
+        reason = str(getattr(error, "reason", error)).removeprefix(f"{address} ")
+        return reason.partition(ADVERTISED_NOTE)[0]  # the finding has its own remedy

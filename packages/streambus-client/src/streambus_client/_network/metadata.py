@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from streambus_client._addresses import Address
+from streambus_client.errors import ConnectionLostError, RequestTimedOutError
 from streambus_protocol import ErrorCode, MetadataResponse
 from streambus_protocol import PartitionInfo as WirePartition
 
@@ -20,6 +21,7 @@ if TYPE_CHECKING:
     from streambus_client._types import TopicPartition
 
 NO_NODE = -1
+ADVERTISED_NOTE = "; the advertised address of broker "
 STALE_METADATA_CODES = frozenset({ErrorCode.UNKNOWN_TOPIC, ErrorCode.UNKNOWN_PARTITION})
 """Error codes that may be caused by stale client or broker metadata, and so trigger a refresh."""
 
@@ -62,6 +64,7 @@ class ClusterView:
         self._random = random
         self._preferred: Address | None = None
         self._failing: dict[Address, None] = {}
+        self._reached: frozenset[Address] = frozenset()
         self.cluster_id: str | None = None
         self.controller = NO_NODE
         self.brokers: dict[int, Address] = {}
@@ -201,6 +204,24 @@ class ClusterView:
         self._failing.pop(address, None)
         if not came:
             self._failing[address] = None
+
+    def note_connected(self, address: Address) -> None:
+        """Record that an address is reachable from here, so that `explain` does not blame it."""
+        self._reached = self._reached.intersection(self.brokers.values()) | {address}
+
+    def explain(self, address: Address, error: ConnectionLostError | RequestTimedOutError) -> None:
+        """Extend the error of a failed connect to an advertised address that has never worked."""
+        owner = next((node for node, each in self.brokers.items() if each == address), None)
+        is_known = address in self._reached or address in self._bootstrap
+        if owner is None or is_known or getattr(error, "is_refused", False):
+            return
+        note = (
+            f"{ADVERTISED_NOTE}{owner} is unreachable from here: if that broker runs, connect"
+            " through another listener, or correct its setting advertise or advertised_listeners"
+        )
+        error.args = (f"{error}{note}",)
+        if isinstance(error, ConnectionLostError):
+            error.reason += note
 
     def _changed(self) -> None:
         self.changes += 1

@@ -17,7 +17,7 @@ from streambus_client._arguments import check_topic
 from streambus_client._backoff import FAILOVER_S, Backoff
 from streambus_client._circuit import CircuitBreakers
 from streambus_client._network.endpoints import Endpoints
-from streambus_client._network.metadata import STALE_METADATA_CODES, ClusterView
+from streambus_client._network.metadata import ADVERTISED_NOTE, STALE_METADATA_CODES, ClusterView
 from streambus_client._types import ClientHealth
 from streambus_client._waits import WaitTracker
 from streambus_client.errors import (
@@ -159,7 +159,7 @@ class RetryDeadline:
         deadline: when to give up, in seconds of the session's clock.
     """
 
-    __slots__ = ("_backoff", "_began", "_deadline", "_session", "_what")
+    __slots__ = ("_backoff", "_began", "_deadline", "_session", "_unreachable", "_what")
 
     def __init__(self, session: Session, what: str, deadline: float) -> None:
         self._session = session
@@ -167,12 +167,15 @@ class RetryDeadline:
         self._deadline = deadline
         self._backoff: Backoff | None = None  # most operations need none
         self._began = session.clock()
+        self._unreachable: ClientError | None = None  # the last failure, at an advertised address
 
     def __enter__(self) -> RetryDeadline:
         return self
 
-    def __exit__(self, *_: object) -> None:
+    def __exit__(self, _kind: object, error: object, _trace: object) -> None:
         self._session.waits.finish(self._what)
+        if self._unreachable is not None and isinstance(error, BrokerUnreachableError):
+            raise self._unreachable  # the last metadata request merely ran out of time
 
     def pause(self, failure: ClientError) -> Pause:
         """The pause after an attempt that failed.
@@ -188,7 +191,10 @@ class RetryDeadline:
             reason = "; ".join(f"{address}: {why}" for address, why in failure.reasons.items())
         self._session.waits.record(self._what, reason, self._began)
         self._backoff = self._backoff or self._session.backoff()
-        return Pause(min(self._backoff.next_wait_s(), left_s))
+        pause_s = min(self._backoff.next_wait_s(), left_s)
+        is_last = left_s - pause_s <= _LAST_CHECK_S
+        self._unreachable = failure if is_last and ADVERTISED_NOTE in str(failure) else None
+        return Pause(pause_s)
 
 
 class Session:

@@ -6,8 +6,10 @@ from enum import IntEnum
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from streambus_broker.config.addresses import join_address
 from streambus_broker.config.broker import BrokerConfig
 from streambus_broker.config.features import Feature
+from streambus_broker.config.listeners import DEFAULT, KAFKA
 from streambus_broker.config.scoped import ALL_BROKERS, BROKER, DEFAULT_PREFIX, GROUP, TABLES
 from streambus_broker.config.table import (
     DAY_MS,
@@ -190,12 +192,7 @@ class ConfigEntries:
 
     def _broker_facts(self) -> Iterator[tuple[str, ConfigType, int | str | None]]:
         node, config = self._node, self._node.config
-        listen = config.kafka_listen if config.has_kafka_port else config.listen
-        is_plain = config.has_kafka_port and config.kafka_sasl_plaintext
-        secured = "SASL_PLAINTEXT" if is_plain else "SASL_SSL"
-        scheme = "PLAINTEXT" if node.server.credentials is None else secured
-        host, port = node.kafka_advertised
-        host = f"[{host}]" if ":" in host else host
+        yield from self._listener_facts()
         factor = node.settings.default_replication_factor()
         internal = node.state.topics.get(COORDINATION_TOPIC)
         internal_factor = factor if internal is None else internal.replication_factor
@@ -204,10 +201,11 @@ class ConfigEntries:
         yield "broker.id", _INT, config.node_id
         yield "broker.rack", _STRING, config.rack or None
         yield "process.roles", _LIST, "broker,controller"
-        yield "listeners", _LIST, f"{scheme}://{listen}"
-        yield "advertised.listeners", _LIST, f"{scheme}://{host}:{port}"
-        yield "listener.security.protocol.map", _STRING, f"{scheme}:{scheme}"
-        yield "authorizer.class.name", _STRING, "" if scheme == "PLAINTEXT" else "streambus"
+        yield (
+            "authorizer.class.name",
+            _STRING,
+            "" if node.server.credentials is None else "streambus",
+        )
         yield "log.dirs", _LIST, str(Path(config.data_dir).absolute())
         yield "num.partitions", _INT, node.settings.default_partitions()
         yield "default.replication.factor", _INT, factor
@@ -215,6 +213,24 @@ class ConfigEntries:
         yield "offsets.topic.replication.factor", _SHORT, internal_factor
         yield "transaction.state.log.replication.factor", _SHORT, internal_factor
         yield "transaction.state.log.min.isr", _INT, internal_factor // 2 + 1
+
+    def _listener_facts(self) -> Iterator[tuple[str, ConfigType, str]]:
+        """The listeners for Kafka clients; the main one is named after its protocol if possible."""
+        node, config = self._node, self._node.config
+        main = KAFKA if config.has_kafka_port else DEFAULT
+        bound = config.listen_addresses() | {KAFKA: config.kafka_listen}
+        named = {e[0]: e[1:3] for e in node.listeners if e[0] != DEFAULT and config.shares_ports}
+        listeners, advertised, protocols = [], [], []
+        for name, address in {main: node.kafka_advertised, **named}.items():
+            secured = "SASL_PLAINTEXT" if config.allows_sasl_plaintext(name) else "SASL_SSL"
+            protocol = "PLAINTEXT" if node.server.credentials is None else secured
+            shown = protocol if name == main and protocol.lower() not in named else name.upper()
+            listeners.append(f"{shown}://{bound[name]}")
+            advertised.append(f"{shown}://{join_address(*address)}")
+            protocols.append(f"{shown}:{protocol}")
+        yield "listeners", _LIST, ",".join(listeners)
+        yield "advertised.listeners", _LIST, ",".join(advertised)
+        yield "listener.security.protocol.map", _STRING, ",".join(protocols)
 
     def _shared_minimum(self) -> list[Synonym]:
         """The ``min.insync.replicas`` that is set for all brokers, if any."""

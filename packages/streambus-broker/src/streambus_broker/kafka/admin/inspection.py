@@ -65,6 +65,7 @@ class DescribeTopicPartitions(SlicedTranslation):
         cursor = self.request.cursor
         first, number = ("", 0) if cursor is None or self._is_refused else cursor
         remaining = min(max(1, self.request.response_partition_limit), _PAGE_MAX)
+        self._topics.listener = self.listener
         described = yield from self._topics.response_steps(found, 0)
         topics = sorted(described.topics, key=lambda one: one.name or "")
         page, next_cursor = [], None

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 _TOPIC = "__cluster_metadata"
 _NODES_VERSION = 2
 _LISTENER = "STREAMBUS"
-"""The name of the native port, on which the voters reach each other."""
+"""The name under which each voter's address is reported."""
 
 
 class DescribeQuorum(Translation):

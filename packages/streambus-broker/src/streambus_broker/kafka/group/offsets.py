@@ -118,14 +118,12 @@ class FindCoordinator(SlicedTranslation):
         partitions = topic.partitions if topic and found.brokers else ()
         number = coordination_partition(name)
         leader = partitions[number].leader if number < len(partitions) else -1
-        broker = self.node.state.brokers.get(leader)
-        if broker is None or not broker.kafka_port:
+        address = self.node.address_of(leader, self.listener, is_kafka=True)
+        if address is None:
             detail = "the coordinator is not known at the moment; try again"
             code = KafkaErrorCode.COORDINATOR_NOT_AVAILABLE
             return find_coordinator.Coordinator(key, -1, "", -1, code, detail)
-        return find_coordinator.Coordinator(
-            key, leader, broker.kafka_host, broker.kafka_port, 0, None
-        )
+        return find_coordinator.Coordinator(key, leader, *address, 0, None)
 
     def rejection_response(self, code: ErrorCode, detail: str) -> Any:
         """Return empty metadata, so that no coordinator is available."""

@@ -6,6 +6,7 @@ response waits for both.
 
 from __future__ import annotations
 
+from functools import cached_property
 from typing import TYPE_CHECKING, Any
 
 from streambus_broker.coordinators.group.membership import NAME_CHARACTERS_MAX
@@ -65,7 +66,6 @@ class ShareAcknowledge(ShareHandler):
         self._key = request.group_id or "", request.member_id or ""
         self.native = QueueFetchRequest(*self._key, (), 0, 0, 0)  # topics are authorized singly
         self._access_version = node.server.access_version
-        self._hints = LeaderHints(node)
         self._denied: dict[str, bool] = {}
         self._batches: dict[PartitionKey, list[Any]] = {}
         for topic in request.topics:
@@ -90,6 +90,10 @@ class ShareAcknowledge(ShareHandler):
         if self.request.share_session_epoch == CLOSE_EPOCH:
             self.groups.share_sessions.close(self._key)
         return self._respond(call)
+
+    @cached_property
+    def _hints(self) -> LeaderHints:
+        return LeaderHints(self.node, self.listener)
 
     def _find_session(self, call: Call) -> ShareSession:
         del call
