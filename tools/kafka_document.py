@@ -18,7 +18,7 @@ _INTRODUCTION = """# Kafka compatibility
 Generated from the tables in `streambus_broker.kafka` and from the differential test's
 [allowed differences](../../tests/kafka/differential/allowed.py); do not edit by hand.
 
-`streambus serve --kafka-listen HOST:PORT` serves [Kafka clients](clients.md) on the same topics as
+`streambus serve` serves [Kafka clients](clients.md) on the same topics as
 native clients.
 
 ## APIs
@@ -165,7 +165,6 @@ and assignments. Only these differences are allowed:
 
 - A fetch exceeds `max.poll.records` only in batch-optimized mode, if the limit is 500 or more and
   the member acknowledges within 25 ms. It then gets up to 2,000 more records of its last batch.
-- A fetch returns with its first records, whatever `fetch.min.bytes` is.
 - `share.partition.max.record.locks` counts locked records, not the distance between offsets. One
   held record does not stop the later ones.
 - Every member is assigned all partitions of its topics.

@@ -8,7 +8,7 @@ from tools import ROOT
 
 DOCUMENT = ROOT / "docs" / "kafka" / "languages.md"
 FOLDER = ROOT / "examples" / "kafka" / "quickstart"
-ADDRESS = "127.0.0.1:9094"
+ADDRESS = "127.0.0.1:9092"
 
 
 class QuickStart(NamedTuple):
@@ -57,15 +57,15 @@ QUICK_STARTS = (
     ),
 )
 _SYNTAX = {"mjs": "javascript", "rs": "rust"}
-_HEAD = f"""\
+_HEAD = """\
 # Java, Go, Node.js and Rust
 
 <!-- Written by `python -m tools.languages_document`; do not edit by hand. -->
 
-Programs in other languages use their usual Kafka client. Start a broker with the Kafka listener:
+Programs in other languages use their usual Kafka client. Start a broker:
 
 ```sh
-streambus serve --kafka-listen {ADDRESS}
+streambus serve
 ```
 
 Create the topic in a second terminal:

@@ -26,7 +26,7 @@ class Worker:
         self._site = site
         [self._port] = free_ports(1)
         text = (EXAMPLES / "connect" / "worker.properties").read_text()
-        text = text.replace(":8083", f":{self._port}").replace("127.0.0.1:9094", brokers)
+        text = text.replace(":8083", f":{self._port}").replace("127.0.0.1:9092", brokers)
         (site.folder / "worker.properties").write_text(text)
         main = "org.apache.kafka.connect.cli.ConnectDistributed"
         self.program = site.start(*java("connect"), main, "worker.properties")

@@ -163,12 +163,50 @@ def test_rotated_full_request_decodes_only_the_moved_partition(running, writer):
         assert not session.due
 
 
+def test_sessionless_fetch_follows_the_order_of_each_request(running, writer):
+    rng = random.Random(74)
+    for topic, number in PLACES:
+        writer.produce(topic, b"v", partition=number)
+    with Reader(running, -1) as reader:
+        for order in [PLACES, PLACES] + [rng.sample(PLACES, 6) for _ in range(20)]:
+            found = reader.poll(dict.fromkeys(order, 0), max_bytes=1)
+            assert list(found) == order
+            assert [place for place in order if found[place].records] == order[:1]
+
+
+def test_the_brokers_own_limit_starves_no_partition_of_a_sessionless_fetch():
+    with EmbeddedBroker(fetch_bytes_max=1024) as broker, RawClient(broker.address) as writer:
+        writer.create_topic("t", 3)
+        for number in range(3):
+            writer.produce("t", random.Random(1).randbytes(900), partition=number)
+        with Reader(broker, -1) as reader:
+            polls = [reader.poll(dict.fromkeys(PLACES[:3], 0)) for _ in range(6)]
+    assert [p for found in polls for p in found if found[p].records] == PLACES[:3] * 2
+
+
 @pytest.mark.parametrize("epoch", [-1, 0])
-def test_partitions_take_turns_in_small_responses(running, writer, epoch):
+def test_only_the_first_batch_may_exceed_its_partitions_limit(running, writer, epoch):
+    for number, size in enumerate([20_000, 20_000, 10]):
+        writer.produce("t", random.Random(1).randbytes(size), partition=number)
+    with Reader(running, epoch) as reader:
+        found = reader.poll(dict.fromkeys(PLACES[:3], 0))
+    assert [place for place in found if found[place].records] == [T0, T2]
+
+
+def test_wrong_epoch_is_refused_and_the_session_goes_on(running, writer):
+    with Reader(running, 0) as reader:
+        reader.poll({T0: 0})
+        wrong = reader.request({})._replace(session_epoch=7)
+        assert reader.ask(wrong, 16).error_code == Code.INVALID_FETCH_SESSION_EPOCH
+        writer.produce("t", b"v")
+        assert values(reader.poll({})[T0]) == [b"v"]
+
+
+def test_partitions_take_turns_in_small_responses(running, writer):
     for topic, number in PLACES * 3:
         writer.produce(topic, b"v", partition=number)
     offsets, order = dict.fromkeys(PLACES, 0), []
-    with Reader(running, epoch) as reader:
+    with Reader(running, 0) as reader:
         for _ in range(18):
             [place] = [p for p, one in reader.poll(offsets, max_bytes=1).items() if one.records]
             offsets[place] += 1
@@ -195,11 +233,10 @@ def test_end_of_a_transaction_reaches_an_idle_session(running, writer, commits):
 
 
 @pytest.mark.usefixtures("writer")
-@pytest.mark.parametrize("cause", ["epoch", "id", "rules", "recreated"])
+@pytest.mark.parametrize("cause", ["id", "rules", "recreated"])
 def test_invalid_session_makes_the_client_start_again(running, cause):
     with Reader(running, 0) as reader, Admin(running.address) as admin:
         reader.poll({T0: 0})
-        reader.epoch += cause == "epoch"
         reader.id += cause == "id"
         if cause == "recreated":
             admin.delete_topic("t")
@@ -231,7 +268,7 @@ def test_full_cache_declines_sessions_and_still_serves(running, writer):
 def test_truncated_request_is_never_split_into_partial_partitions(version):
     topics = (FetchTopic("t", b"i" * 16, (FetchPartition(1), FetchPartition(2))),)
     body, wire = kafka.encode_message(FetchRequest(topics=topics), version), fetch_wire(version)
-    _, found, rest = wire.split(body, 0, 3)
+    _, found, rest, _ = wire.split(body, 0, 3)
     [block] = found.values()
     assert [each[0] for each in wire.positions(block)] == [1, 2]
     for size in range(len(body) - len(rest)):

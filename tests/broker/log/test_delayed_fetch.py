@@ -5,11 +5,11 @@ from streambus_broker.log.delayed_fetch import DelayedFetch, FetchPurgatory
 
 def test_a_wait_is_due_when_enough_has_arrived_in_any_of_its_partitions() -> None:
     waits = FetchPurgatory()
-    wait = DelayedFetch("a", 100, (1, 2))
+    wait = DelayedFetch("a", lambda partition_id: partition_id > 1, (1, 2))
     waits.add(wait)
-    assert waits.on_new_bytes(1, 60) == []
-    assert waits.on_new_bytes(3, 60) == []
-    assert waits.on_new_bytes(2, 40) == [wait]
+    assert waits.on_new_bytes(1) == []
+    assert waits.on_new_bytes(3) == []
+    assert waits.on_new_bytes(2) == [wait]
     assert wait.is_completed
     assert waits.count == 0
     assert waits.by_partition == {}
@@ -17,16 +17,16 @@ def test_a_wait_is_due_when_enough_has_arrived_in_any_of_its_partitions() -> Non
 
 def test_append_completes_only_satisfied_waits() -> None:
     waits = FetchPurgatory()
-    small, large = DelayedFetch("small", 1, (1,)), DelayedFetch("large", 1000, (1,))
+    small, large = DelayedFetch("small", None, (1,)), DelayedFetch("large", lambda _: False, (1,))
     waits.add(large)
     waits.add(small)
-    assert waits.on_new_bytes(1, 10) == [small]
+    assert waits.on_new_bytes(1) == [small]
     assert waits.by_partition == {1: [large]}
 
 
 def test_removing_twice_is_harmless() -> None:
     waits = FetchPurgatory()
-    wait = DelayedFetch("a", 1, (1,))
+    wait = DelayedFetch("a", None, (1,))
     waits.add(wait)
     waits.remove(wait)
     waits.remove(wait)
@@ -35,7 +35,7 @@ def test_removing_twice_is_harmless() -> None:
 
 def test_a_partition_or_everything_can_be_emptied() -> None:
     waits = FetchPurgatory()
-    both, other = DelayedFetch("both", 1, (1, 2)), DelayedFetch("other", 1, (2,))
+    both, other = DelayedFetch("both", None, (1, 2)), DelayedFetch("other", None, (2,))
     waits.add(both)
     waits.add(other)
     assert waits.pop_partition(1) == [both]

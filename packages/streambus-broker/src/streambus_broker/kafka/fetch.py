@@ -80,15 +80,12 @@ class FetchTranslation(Translation):
             for one in topic.partitions
         )
         committed = request.isolation_level == READ_COMMITTED
-        bytes_min = max(0, request.min_bytes)
-        if bytes_min > 1 and any(topic.topic == COORDINATION_TOPIC for topic in request.topics):
-            bytes_min = 1  # under `FETCH_BYTES_MAX`, even a long backlog might not reach it
         rack = request.rack_id or None
         if _DEBUGGING_CONSUMER in (request.replica_id, request.replica_state.replica_id):
             rack = node.config.rack or ""  # a replica serves its own rack without redirecting
         self.native = FetchRequest(
             max(0, request.max_wait_ms),
-            bytes_min,
+            max(0, request.min_bytes),
             max(0, request.max_bytes),
             partitions,
             rack,

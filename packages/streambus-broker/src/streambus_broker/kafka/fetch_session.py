@@ -14,6 +14,7 @@ room for.
 
 from __future__ import annotations
 
+from operator import attrgetter
 from typing import TYPE_CHECKING, Any
 
 from streambus_broker.clocks import perf_counter
@@ -31,12 +32,12 @@ from streambus_broker.partitions.consumer_sessions import (
 )
 from streambus_broker.requests.session_fetch import SessionFetch
 from streambus_protocol import ApiKey, FetchPartition, ProtocolError, kafka
-from streambus_protocol.kafka.messages.fetch import FetchRequest
+from streambus_protocol.kafka.messages.fetch import FetchRequest, FetchResponse
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from streambus_broker.kafka.fetch_wire import FetchWire, Position
+    from streambus_broker.kafka.fetch_wire import FetchWire, Position, Runs
     from streambus_broker.network.calls import Call
     from streambus_broker.network.connection import Connection
     from streambus_broker.partitions.consumer_sessions import FetchPosition, FetchResult
@@ -52,6 +53,9 @@ _IDLE_BYTES_PER_S = 4_000_000
 Only the amount by which these bytes exceed the record bytes is counted.
 """
 _PACE_S_MIN, _PACE_S_MAX = 0.002, 0.02
+_ORDERED_PER_DUE = 32
+"""Following a request's order costs time for each partition, so it needs one in this many due."""
+_WRONG_EPOCH = FetchResponse(0, kafka.KafkaErrorCode.INVALID_FETCH_SESSION_EPOCH)
 
 
 def serve_in_session(
@@ -68,8 +72,15 @@ def serve_in_session(
     try:
         _, version, correlation_id, _, at = kafka.read_request_header(frame)
         wire = fetch_wire(version)
-        limits, topics, trailer = wire.split(frame, at, entries_max)
+        limits, topics, trailer, runs = wire.split(frame, at, entries_max)
         wait_ms, bytes_min, bytes_max, isolation, session_id, epoch = limits
+        if session is not None and session.is_wrong_epoch(session_id, epoch):
+            call = OrderedCall(
+                connection, ApiKey.FETCH, version, correlation_id, b"", session.encode
+            )
+            call.frame = kafka.encode_response(_WRONG_EPOCH, version, correlation_id)
+            pipeline.charge_time(connection, began_s)
+            return call
         committed = isolation == READ_COMMITTED
         if (isolation and not committed) or (epoch <= 0 and not (topics and epoch >= NO_SESSION)):
             raise UnusualRequestError
@@ -80,6 +91,8 @@ def serve_in_session(
             session = kind(node, connection, wire, committed)
         session.begin_request(node.loop.time())
         added = session.apply(topics, trailer, entries_max)
+        if isinstance(session, ImplicitSession):
+            session.follow_order(runs)
         call = OrderedCall(connection, ApiKey.FETCH, version, correlation_id, b"", session.encode)
         call.request_bytes = len(frame)
         request = SessionFetch(max(0, wait_ms), bytes_min, max(0, bytes_max), added, session)
@@ -139,6 +152,10 @@ class KafkaSession(ConsumerSession):
         self._metadata_index = node.state.index
         self._trailer: bytes | None = None  # the last request's bytes after its topics
         self._converter = ResultConverter(node, wire.version, connection.listener)
+
+    def is_wrong_epoch(self, session_id: int, epoch: int) -> bool:
+        """Whether an incremental request names this session, but is not its next one."""
+        return session_id == self._id != 0 and epoch not in (self.epoch, 0, NO_SESSION)
 
     def continues(self, wire: FetchWire, committed: bool, session_id: int, epoch: int) -> bool:
         """Whether the request is the next in this fetch session, and the session is valid."""
@@ -327,11 +344,14 @@ class ImplicitSession(KafkaSession):
     The order of the partitions may differ between requests.
     """
 
+    follows_request_order = True
+
     def __init__(
         self, node: Node, connection: Connection, wire: FetchWire, committed: bool
     ) -> None:
         super().__init__(node, connection, wire, committed)
         self._idle: list[bytes] = []  # the response without records; slots are indexes into it
+        self._order: list[tuple[_Topic, list[_Entry]]] = []
         self._is_laid_out = False
 
     def apply(
@@ -344,6 +364,21 @@ class ImplicitSession(KafkaSession):
                 self._apply_partitions(self._topics.pop(key), b"")
         return added
 
+    def follow_order(self, runs: Runs) -> None:
+        """Read and list the partitions in the order of the request that was just applied."""
+        due = self.due
+        if self._is_laid_out and not 1 < len(self.entries) <= _ORDERED_PER_DUE * (len(due) + 1):
+            return
+        order = []
+        for key, block in runs:
+            topic = self._topics[key]
+            order.append((topic, [topic.entries[each[0]] for each in self._wire.positions(block)]))
+        if not self._is_laid_out or order != self._order:
+            self._lay_out(order)
+        if len(due) > 1:
+            owed = filter(due.__contains__, self.owed)
+            self.due = dict.fromkeys((*owed, *sorted(due, key=attrgetter("slot"))))
+
     def _apply_partitions(self, topic: _Topic, block: bytes) -> None:
         moved, removed = self._wire.diff_positions(topic.block, block)
         if removed or len(block) != len(topic.block):
@@ -354,8 +389,6 @@ class ImplicitSession(KafkaSession):
         self._apply_positions(topic, moved)
 
     def _encode_topics(self, found: dict[Any, tuple[bytes, bytes]]) -> list[bytes]:
-        if not self._is_laid_out:
-            self._lay_out()
         chunks = self._idle.copy()
         excess_bytes = _IDLE_BYTES * len(self.entries)
         for entry, (whole, idle) in found.items():
@@ -366,14 +399,14 @@ class ImplicitSession(KafkaSession):
         self.paced_until_s = self._node.loop.time() + pace_s if is_paced else 0.0
         return chunks
 
-    def _lay_out(self) -> None:
-        """Recompute each partition's index in the response after additions or removals."""
+    def _lay_out(self, order: list[tuple[_Topic, list[_Entry]]]) -> None:
+        """Recompute each partition's index in the response."""
         wire = self._wire
-        chunks = [wire.encode_length(len(self._topics))]
-        for topic in self._topics.values():
-            chunks.append(topic.encoded + wire.encode_length(len(topic.entries)))
-            for entry in topic.entries.values():
+        chunks = [wire.encode_length(len(order))]
+        for topic, entries in order:
+            chunks.append(topic.encoded + wire.encode_length(len(entries)))
+            for entry in entries:
                 chunks.append(self._idle[entry.slot] if entry.slot >= 0 else b"")
                 entry.slot = len(chunks) - 1
             chunks.append(wire.tags)
-        self._idle, self._is_laid_out = chunks, True
+        self._idle, self._order, self._is_laid_out = chunks, order, True

@@ -25,6 +25,8 @@ if TYPE_CHECKING:
 _LOG_START, _SESSIONS, _LEADER_EPOCH, _RACK = 5, 7, 9, 11
 _FLEXIBLE, _TOPIC_IDS, _REPLICA_STATE = 12, 13, 15
 _CONSUMER_REPLICA_ID = (-1).to_bytes(4, signed=True)
+Runs = list[tuple[bytes, bytes]]
+"""Topic ids or names with their encoded partitions, in a request's order; topics may repeat."""
 NO_SESSION = -1
 """The session epoch of a request that wants no session."""
 Position = tuple[int, int, int, int, int]
@@ -78,18 +80,20 @@ class FetchWire:
 
     def split(
         self, frame: bytes, at: int, entries_max: int
-    ) -> tuple[tuple[int, ...], dict[bytes, bytes], bytes]:
+    ) -> tuple[tuple[int, ...], dict[bytes, bytes], bytes, Runs]:
         """Split a Fetch request into its sections; the body starts at byte index ``at``.
 
         Returns:
             The wait, minimum and maximum bytes, isolation level, session id and session epoch;
-            the bytes of each topic's partitions, by its id or name; and the bytes after the topics.
+            the bytes of each topic's partitions, by its id or name; the bytes after the topics; and
+            the topics as the request lists them.
 
         Raises:
             UnusualRequestError: The request is malformed, too large, or has tagged fields in a
                 topic.
         """
         topics: dict[bytes, bytes] = {}
+        runs: Runs = []
         repeated: dict[bytes, list[bytes]] = {}  # librdkafka's rotation splits topics
         try:
             limits = self._limits.unpack_from(frame, at)
@@ -104,16 +108,20 @@ class FetchWire:
                 at, entries_max = start + count * self.position_bytes, entries_max - count
                 if entries_max < 0 or not count or not frame.startswith(self.tags, at):
                     raise UnusualRequestError
+                block = frame[start:at]
+                runs.append((key, block))
                 if key in topics:
-                    repeated.setdefault(key, []).append(frame[start:at])
+                    repeated.setdefault(key, []).append(block)
                 else:
-                    topics[key] = frame[start:at]
+                    topics[key] = block
                 at += self._is_flexible
         except (IndexError, struct.error):
             raise UnusualRequestError from None
         for key, blocks in repeated.items():
             topics[key] += b"".join(blocks)
-        return limits if self.version >= _SESSIONS else (*limits, 0, NO_SESSION), topics, frame[at:]
+        if self.version < _SESSIONS:
+            limits = (*limits, 0, NO_SESSION)
+        return limits, topics, frame[at:], runs
 
     def without_topics(self, trailer: bytes) -> bytes:
         """Build a Fetch body without topics, so that the general codec can decode ``trailer``."""

@@ -1,15 +1,18 @@
 """Tracks delayed fetches, and decides when each has enough data. Pure.
 
-A waiting fetch is registered with every partition that it reads. When one of them grows, the bytes
-are added to the fetch's count; the fetch is due when the count reaches its minimum. There is no
-polling. A fetch in a session registers nothing: its session is already subscribed.
+A waiting fetch is registered with every partition that it reads. When one of them grows, the fetch
+is asked whether it has enough: see `fetch_minimum`. There is no polling.
+A fetch in a session registers nothing: its session is already subscribed.
 """
 
 from __future__ import annotations
 
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from streambus_broker.log.subscriptions import Subscriber, Subscriptions
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
 
 
 class DelayedFetch:
@@ -17,17 +20,22 @@ class DelayedFetch:
 
     Attributes:
         payload: The caller's data for building the response.
-        missing_bytes: Bytes that must still arrive; the fetch is due at 0 or below.
+        is_satisfied: Called with the id of a partition that grew; None if any growth will do.
         partition_ids: The partitions that it reads.
         timer: The caller's handle for its deadline, or None.
         is_completed: True once it was answered, timed out or cancelled.
     """
 
-    __slots__ = ("is_completed", "missing_bytes", "partition_ids", "payload", "timer")
+    __slots__ = ("is_completed", "is_satisfied", "partition_ids", "payload", "timer")
 
-    def __init__(self, payload: Any, missing_bytes: int, partition_ids: tuple[int, ...]) -> None:
+    def __init__(
+        self,
+        payload: Any,
+        is_satisfied: Callable[[int], bool] | None,
+        partition_ids: tuple[int, ...],
+    ) -> None:
         self.payload = payload
-        self.missing_bytes = missing_bytes
+        self.is_satisfied = is_satisfied
         self.partition_ids = partition_ids
         self.timer: Any = None
         self.is_completed = False
@@ -75,15 +83,14 @@ class FetchPurgatory:
                 if not waiting:
                     del self.by_partition[partition_id]
 
-    def on_new_bytes(self, partition_id: int, size_bytes: int) -> list[DelayedFetch]:
-        """Count a partition's newly readable bytes; remove and return the fetches now satisfied.
+    def on_new_bytes(self, partition_id: int) -> list[DelayedFetch]:
+        """Report a partition's new high watermark; remove and return the fetches now satisfied.
 
         Call it even if no fetch waits: sessions remember the change for their next fetch.
         """
         due = []
         for wait in self._mark_changed(partition_id):
-            wait.missing_bytes -= size_bytes
-            if wait.missing_bytes <= 0:
+            if wait.is_satisfied is None or wait.is_satisfied(partition_id):
                 due.append(wait)
                 self.remove(wait)
         return due

@@ -73,7 +73,11 @@ class ConsumerSession(WaitingSubscriber):
         timer: Fires at `timer_s`, no later than the deadline of the waiting request.
         used_s: When its last request came.
         paced_until_s: The earliest time at which to read records for a long-polling fetch.
+        follows_request_order: Whether each request gives the order in which to read.
+        owed: If so, the partitions that the broker's own size limit kept out of the last response.
     """
+
+    follows_request_order = False
 
     def __init__(
         self,
@@ -92,6 +96,7 @@ class ConsumerSession(WaitingSubscriber):
         self.epoch = 0
         self.entries: dict[CachedPartition, None] = {}
         self.updates: dict[CachedPartition, Any] = {}
+        self.owed: dict[CachedPartition, None] = {}
         self.poll: Any = None
         self.timer: asyncio.TimerHandle | None = None
         self.timer_s = self.used_s = self.recheck_s = self.paced_until_s = 0.0

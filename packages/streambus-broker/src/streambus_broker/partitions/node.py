@@ -78,7 +78,6 @@ COMMIT_S = 10.0
 """How long a response waits for its records to be committed. After that, the client retries."""
 _STATE_KEYS = (log_start_key, epochs_key, deleted_key, state_key, compaction_key)
 """The keys that are stored beside a partition's log."""
-_WAKE_ALL_BYTES = 1 << 40
 """The byte count to report when the real one is unknown: large enough to wake any fetch."""
 
 
@@ -640,13 +639,12 @@ class Node:
 # --- committing ----------------------------------------------------------------------------------
 
 
-def after_append(node: Node, replica: Replica, size_bytes: int) -> None:
+def after_append(node: Node, replica: Replica) -> None:
     """Start to replicate and sync an append. Without followers, make it readable at once.
 
     Args:
         node: This broker.
         replica: The partition; this broker leads it.
-        size_bytes: How much was appended.
     """
     leader_state, log = replica.leading, replica.stored.log
     assert leader_state is not None
@@ -656,7 +654,7 @@ def after_append(node: Node, replica: Replica, size_bytes: int) -> None:
         node.fetch_sessions.on_append(log.partition_id)
     else:
         log.high_watermark = log.next_offset
-        node.server.due += node.waits.on_new_bytes(log.partition_id, size_bytes)
+        node.server.due += node.waits.on_new_bytes(log.partition_id)
 
 
 def call_when_committed(
@@ -725,7 +723,7 @@ def publish_high_watermark(node: Node, replica: Replica) -> None:
 
 def wake_fetches(node: Node, log: PartitionLog) -> None:
     """Wake the fetches that wait on a log whose high watermark has advanced."""
-    node.server.due += node.waits.on_new_bytes(log.partition_id, _WAKE_ALL_BYTES)
+    node.server.due += node.waits.on_new_bytes(log.partition_id)
     node.server.flush_soon()
 
 

@@ -134,5 +134,5 @@ class WriteGroup:
             target.offsets = entries.offsets
             target.replica.stored.record_appends(target.batches, entries)
             self.size_bytes += entries.size_bytes
-        for target, entries in prepared:
-            after_append(node, target.replica, entries.size_bytes)
+        for target, _ in prepared:
+            after_append(node, target.replica)

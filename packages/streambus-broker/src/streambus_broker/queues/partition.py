@@ -35,6 +35,7 @@ from streambus_storage import StorageError
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine
 
+    from streambus_broker.log.fetch_minimum import FetchMinimum
     from streambus_broker.partitions.replica import Replica
     from streambus_broker.queues.context import QueueContext
     from streambus_broker.queues.scanner import FetchBudget
@@ -220,7 +221,7 @@ class SharePartition:
 
     def _watch_log(self) -> None:
         if self.waiters and (self._new_records is None or self._new_records.is_completed):
-            self._new_records = DelayedFetch(self._dispatch, 1, (self._log.partition_id,))
+            self._new_records = DelayedFetch(self._dispatch, None, (self._log.partition_id,))
             self._node.waits.add(self._new_records)
 
     def _dispatch(self) -> None:
@@ -274,6 +275,13 @@ class SharePartition:
         self._dispatch()
 
     # --- requests ------------------------------------------------------------------------------
+
+    def reaches(self, minimum: FetchMinimum, owner: object, bytes_max: int) -> bool:
+        """Count the bytes from the first available record on; return whether to stop waiting."""
+        if self.is_ready and self._advance(1):
+            found = self.state.next_range(owner, 1, takes_suspect=True)
+            return found is not None and minimum.is_reached(self._log, found.start, bytes_max)
+        return bool(self.closed)
 
     def acquire(self, owner: object, budget: FetchBudget) -> AcquiredPartition | None:
         """Lock and read records for a fetch. A storage error closes the partition."""

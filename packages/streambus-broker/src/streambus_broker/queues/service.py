@@ -106,7 +106,12 @@ class QueueService:
     # --- members -------------------------------------------------------------------------------
 
     async def fetch(
-        self, call: Call, request: QueueFetchRequest, access: object, session: Session | None = None
+        self,
+        call: Call,
+        request: QueueFetchRequest,
+        access: object,
+        session: Session | None = None,
+        bytes_min: int = 1,
     ) -> QueueFetchResponse:
         """Handle QUEUE_FETCH. The Kafka listener passes a ``session``, which it also closes.
 
@@ -123,7 +128,7 @@ class QueueService:
             else:
                 pending.results.append(AcquiredPartition(*where, *partition, b"", ()))
         try:
-            pending.start(ready)
+            pending.start(ready, bytes_min)
             await pending.done
         finally:
             pending.complete()

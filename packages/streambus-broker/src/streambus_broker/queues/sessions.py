@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 from streambus_broker.clocks import perf_counter
 from streambus_broker.controller.quotas import HANDLER
 from streambus_broker.errors import RefusedError
+from streambus_broker.log.fetch_minimum import FetchMinimum
 from streambus_broker.queues.partition import SharePartition
 from streambus_broker.queues.scanner import FetchBudget
 from streambus_broker.queues.state import lock_lost_error
@@ -134,6 +135,7 @@ class PendingFetch:
         limits = request.bytes_max, node.config.fetch_bytes_max, quota_bytes, _RESPONSE_BYTES_MAX
         self._budget = FetchBudget(request.records_max, int(min(limits)), session.extra_records)
         self._wait_s = min(request.wait_max_ms, node.config.fetch_wait_ms_max) / 1000
+        self._minimum: FetchMinimum | None = None
         self._partitions: list[SharePartition] = []
         self._timer: asyncio.TimerHandle | None = None
         if session.fetch is not None:
@@ -141,13 +143,16 @@ class PendingFetch:
         session.fetch = self
         session.fetch_count += 1
 
-    def start(self, partitions: list[SharePartition]) -> None:
-        """Serve the fetch from loaded partitions."""
+    def start(self, partitions: list[SharePartition], bytes_min: int) -> None:
+        """Serve the fetch from loaded partitions; it locks nothing while below ``bytes_min``."""
+        if bytes_min > 1 and self._wait_s and partitions:
+            committed = partitions[0].state.settings.isolation_level == "read_committed"
+            limits = bytes_min, self._budget.size_bytes
+            self._minimum = FetchMinimum(self._node.store, *limits, committed)
         first = self._session.fetch_count % max(1, len(partitions))
         self._partitions = partitions[first:] + partitions[:first]
         if self._may_deliver():
-            for partition in self._partitions:
-                self._acquire(partition)
+            self._collect(self._partitions)
         if self.results or not self._may_deliver():
             self.complete()
         elif not self._wait_s:
@@ -181,11 +186,21 @@ class PendingFetch:
     def _serve(self, partition: SharePartition) -> None:
         if may_deliver := self._may_deliver():
             began_s = perf_counter()
-            self._acquire(partition)
+            self._collect([partition])
             if (meter := self._call.meter) is not None:  # this runs outside the request's task
                 meter.charge(HANDLER, perf_counter() - began_s, self._node.loop.time())
         if self.results or not may_deliver:
             self.complete()
+
+    def _collect(self, partitions: list[SharePartition]) -> None:
+        """Acquire from partitions that have changed; from all when the minimum is reached."""
+        if (minimum := self._minimum) is not None:
+            limit_bytes = self._budget.size_bytes
+            if not any(each.reaches(minimum, self._session, limit_bytes) for each in partitions):
+                return
+            self._minimum, partitions = None, self._partitions
+        for partition in partitions:
+            self._acquire(partition)
 
     def _acquire(self, partition: SharePartition) -> None:
         is_wanted = self._budget.has_room and partition.is_ready
@@ -199,8 +214,11 @@ class PendingFetch:
             self._add_error(partition, *partition.closed)
 
     def _expire(self) -> None:
+        if self._minimum is not None and self._may_deliver():
+            self._minimum = None
+            self._collect(self._partitions)
         self.complete()
-        for partition in self._partitions:
+        for partition in () if self.results else self._partitions:
             if partition.is_ready and (limit := partition.limit):
                 detail = f"the queue delivers no further records for now: {_LIMITS[limit]}"
                 self._add_error(partition, ErrorCode.QUEUE_LIMIT_REACHED, detail)

@@ -21,6 +21,7 @@ import msgpack
 
 from streambus_broker.controller.truncations import first_lost_offset
 from streambus_broker.log.delayed_fetch import DelayedFetch
+from streambus_broker.log.fetch_minimum import FetchMinimum
 from streambus_broker.log.transactions import filter_committed
 from streambus_broker.network.calls import DeferredResponse, encode_generic
 from streambus_broker.network.connection import response_frame
@@ -105,11 +106,11 @@ class FetchApi:
             if log is not None:
                 cache_fetch(call, request, log)
         results, size_bytes, respond_now = self._read(request, withheld=call.withholds_records)
-        if size_bytes >= request.bytes_min or respond_now or not request.wait_max_ms:
-            self.record_bytes += size_bytes
-            return results
-        self._delay_fetch(DeferredResponse(call), request, size_bytes)
-        return None
+        is_short = size_bytes < request.bytes_min and request.wait_max_ms and not respond_now
+        if is_short and self._delay_fetch(call, request, has_records=size_bytes > 0):
+            return None
+        self.record_bytes += size_bytes
+        return results
 
     def fast_path(self, serve: Callable[..., bytes | None]) -> Callable[..., bytes | None]:
         """Wrap the pipeline's handler in the fast path."""
@@ -180,18 +181,26 @@ class FetchApi:
             self.follower_read_bytes += size_bytes
         return fast_path.to_response.frame(correlation_id, watermark, log.log_start_offset, batches)
 
-    def _delay_fetch(
-        self, deferred: DeferredResponse, request: FetchRequest, size_bytes: int
-    ) -> None:
-        node = self._node
-        ids = dict.fromkeys(
-            node.logs[topic, partition].partition_id for topic, partition, *_ in request.partitions
-        )
-        wait = DelayedFetch((deferred, request), request.bytes_min - size_bytes, tuple(ids))
+    def _delay_fetch(self, call: Call, request: FetchRequest, *, has_records: bool) -> bool:
+        """Make a fetch wait, unless its logs hold enough already; return whether it waits."""
+        node, bytes_max = self._node, min(request.bytes_max, self.bytes_max)
+        minimum = FetchMinimum(node.store, request.bytes_min, bytes_max, request.committed)
+        positions = {}
+        for topic, partition, offset, _, limit_bytes in request.partitions:
+            log = node.logs[topic, partition]
+            positions[log.partition_id] = log, offset, limit_bytes
+
+        def is_satisfied(partition_id: int) -> bool:
+            return minimum.is_reached(*positions[partition_id])
+
+        if has_records and any(map(is_satisfied, positions)):
+            return False
+        wait = DelayedFetch((DeferredResponse(call), request), is_satisfied, tuple(positions))
         node.waits.add(wait)
         self.delayed_count += 1
         delay_ms = min(request.wait_max_ms, node.config.fetch_wait_ms_max)
         wait.timer = node.loop.call_later(delay_ms / 1000, self._on_timeout, wait)
+        return True
 
     def _on_timeout(self, wait: DelayedFetch) -> None:
         if not wait.is_completed:
@@ -259,7 +268,6 @@ class FetchApi:
             respond_now = (
                 respond_now or bool(result[0]) or result[5] != NO_REPLICA or result[6] >= 0
             )
-            respond_now = respond_now or len(result[4]) >= wanted.bytes_max
         return results, size_bytes, respond_now or size_bytes >= bytes_max
 
     def read_partition(

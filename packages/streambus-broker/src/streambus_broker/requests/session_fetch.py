@@ -5,6 +5,8 @@ Rules:
 - Partitions are read in the order in which they became ready. Those that do not fit into a
   response come first in the next one.
 - The due partitions share a response equally, in whole batches.
+- A sessionless Kafka client chooses the order itself (KIP-74). For it, the two rules above apply
+  only if the broker's limit on a response is lower than the client's.
 - A fetch yields to the event loop between partitions: see `requests.fetch_turns`.
 - A session keeps one timer across its requests. Most waits end long before their deadline.
 """
@@ -14,6 +16,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Protocol
 
 from streambus_broker.log.delayed_fetch import DelayedFetch
+from streambus_broker.log.fetch_minimum import FetchMinimum
 from streambus_broker.network.calls import DeferredResponse
 from streambus_broker.network.steps import Steps, run_to_completion
 from streambus_broker.partitions.consumer_sessions import NO_REPLICA
@@ -77,6 +80,8 @@ class PendingFetch:
         "_call",
         "_changes",
         "_deferred",
+        "_is_capped",
+        "_minimum",
         "_node",
         "_omitted",
         "_reader",
@@ -152,7 +157,9 @@ class PendingFetch:
         _, bytes_min, bytes_max = self._request[:3]
         bytes_max = min(bytes_max, self._reader.bytes_max, _RESPONSE_BYTES + max(bytes_min, 0))
         self._remaining_bytes = self._share_bytes = bytes_max
-        if bytes_min <= 1 < len(session.due):  # per-partition limits could undershoot bytes_min
+        self._is_capped = bytes_max < self._request.bytes_max
+        shares = self._is_capped or not session.follows_request_order
+        if shares and bytes_min <= 1 < len(session.due):  # shares could undershoot bytes_min
             self._share_bytes = max(bytes_max // len(session.due), _SHARE_BYTES_MIN)
         self._unread, session.due = [*reversed(session.due)], {}
         self._results, self._omitted, self._size_bytes = {}, {}, 0
@@ -208,20 +215,20 @@ class PendingFetch:
     def _finish(self) -> Any:
         """After reading: wait for more, or return the response's message."""
         session, found = self._session, self._results
-        missing_bytes = self._request.bytes_min - self._size_bytes
-        # Do not wait if partitions changed between time slices: those changes would be missed.
         waits = (
-            missing_bytes > 0
+            self._size_bytes < self._request.bytes_min
             and self._remaining_bytes > 0
-            and not (self._respond_now or session.due)
+            and not (self._respond_now or self._has_enough())
         )
+        if session.follows_request_order:
+            session.owed = self._omitted if self._is_capped and self._remaining_bytes <= 0 else {}
         if self._omitted:
             session.due = self._omitted | session.due
         if waits:
             for entry in found:
                 session.due[entry] = entry.offsets = None
             found.clear()
-            self._wait(missing_bytes)
+            self._wait()
             return None
         self._reader.record_bytes += self._size_bytes
         session.poll = None
@@ -231,6 +238,24 @@ class PendingFetch:
             found.setdefault(entry, update)
         session.updates.clear()
         return session.response(found)
+
+    def _has_enough(self) -> bool:
+        """Count the partitions that have records, or that changed between time slices."""
+        node, session = self._node, self._session
+        limits = self._request.bytes_min, self._size_bytes + self._remaining_bytes
+        self._minimum = FetchMinimum(node.store, *limits, session.committed)
+        for entry in session.due:
+            log = node.logs.get(entry.wanted[:2])
+            if log is None or log is not entry.log or not log.leads or self._count(entry):
+                return True
+        return any(map(self._count, self._results))
+
+    def _is_satisfied(self, partition_id: int) -> bool:
+        return self._count(self._node.waits.sessions.by_partition[partition_id][self._session])
+
+    def _count(self, entry: CachedPartition) -> bool:
+        log, wanted = entry.log, entry.wanted
+        return log is None or self._minimum.is_reached(log, wanted[2], wanted[4])
 
     def _read(self, entry: CachedPartition) -> None:
         """Read a partition, and classify it: in the response, omitted for lack of room, or idle."""
@@ -253,7 +278,7 @@ class PendingFetch:
             self._results[entry] = converted
             self._size_bytes += size_bytes
             self._remaining_bytes -= size_bytes
-            if next_offset >= 0 or size_bytes >= bytes_max:
+            if next_offset >= 0:
                 self._respond_now = True
             return
         if known != entry.offsets:
@@ -261,8 +286,9 @@ class PendingFetch:
             session.updates[entry] = session.convert(entry, result)
         if offset < end:
             self._omitted[entry] = None
-            if batches:
-                self._remaining_bytes = _NO_ROOM
+            if batches:  # later partitions may fit; the charge bounds the wasted reads
+                self._respond_now = True
+                self._remaining_bytes = _NO_ROOM if fits else max(room_bytes - size_bytes, _NO_ROOM)
 
     def _resume(self) -> None:
         node, session = self._node, self._session
@@ -273,9 +299,9 @@ class PendingFetch:
         else:
             self._continue(self._run_slice)
 
-    def _wait(self, missing_bytes: int) -> None:
+    def _wait(self) -> None:
         node, session = self._node, self._session
-        session.wait = DelayedFetch(self.wake, missing_bytes, ())
+        session.wait = DelayedFetch(self.wake, self._is_satisfied, ())
         node.waits.add(session.wait)
         self._reader.delayed_count += 1
         if session.timer is None or session.timer_s > self.deadline_s:

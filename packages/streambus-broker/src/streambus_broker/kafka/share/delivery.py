@@ -239,7 +239,7 @@ class ShareFetch(ShareAcknowledge):
             limits = request.max_records, max(0, request.max_bytes), max(0, request.max_wait_ms)
             native = QueueFetchRequest(*self._key, tuple(keys), *limits)
             response = await self.groups.queues.service.fetch(
-                call, native, (self._access_version, self.caller), session.owner
+                call, native, (self._access_version, self.caller), session.owner, request.min_bytes
             )
             for each in response.partitions:
                 fetched[keys[QueuePartition(*each[:2])]] = self._convert(each)
