@@ -14,7 +14,7 @@ from streambus_client._blocking._connection import BlockingConnection
 from streambus_client._blocking._pending_fetch import InFlightFetch, select_ready
 from streambus_client._consumer.fetch_session import FetchSession
 from streambus_client._consumer.fetcher import FetchCall
-from streambus_client._network.connection import ResponseTimeout
+from streambus_client._network.operations import ResponseWait
 from streambus_client._options import ClientOptions
 from streambus_protocol import FetchRequest
 
@@ -30,8 +30,8 @@ def test_late_response_is_delivered_once() -> None:
         connection = BlockingConnection(Address("127.0.0.1", node), options, None)
         connection.socket, broker = socket.socketpair()
         call = FetchCall(node, FetchRequest(0, 0, 0, ()), FetchSession(node, None))
-        late = ResponseTimeout(connection.core, began=0.0, wait_limit_s=0.0)
-        flights.append(InFlightFetch(call, connection, 0.0, late))
+        late = ResponseWait(0.0, 0, timeout_s=0.0, overdue_s=0.0)
+        flights.append(InFlightFetch(call, connection, late))
         brokers.append(broker)
     brokers[0].send(b"an answer")
     assert select_ready(flights, 0.0) == flights

@@ -338,6 +338,7 @@ from streambus_protocol._records.header import (
 )
 from streambus_protocol._records.rows import decode_rows
 from streambus_protocol._records.single_record import LoneRecord, read_lone_record
+from streambus_protocol._silence import SilenceTimer, Transfer, unacknowledged_bytes
 from streambus_protocol._slicing import BatchSlicer
 from streambus_protocol._tuples import NamedTuple
 from streambus_protocol._version import __version__
@@ -628,6 +629,7 @@ __all__ = [
     "SchemasResponse",
     "SetReplicationFactorRequest",
     "SetReplicationFactorResponse",
+    "SilenceTimer",
     "SourceTopic",
     "TopicAlteration",
     "TopicInfo",
@@ -640,6 +642,7 @@ __all__ = [
     "TransactionMarker",
     "TransactionPartition",
     "TransactionStart",
+    "Transfer",
     "UserInfo",
     "WriteDeadLettersRequest",
     "WriteMarkersRequest",
@@ -680,5 +683,6 @@ __all__ = [
     "transaction_coordinator",
     "transaction_id",
     "transaction_producer",
+    "unacknowledged_bytes",
     "version_for",
 ]

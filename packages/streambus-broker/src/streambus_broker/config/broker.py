@@ -380,7 +380,10 @@ class BrokerConfig(ConfigAliases):
         10 * SECOND_MS, "time in ms to finish the handshake", minimum=100, maximum=HOUR_MS
     )
     frame_timeout_ms: int = setting(
-        30 * SECOND_MS, "time in ms to finish a frame once begun", minimum=100, maximum=HOUR_MS
+        30 * SECOND_MS,
+        "time in ms for each 16 KiB of an unfinished request",
+        minimum=100,
+        maximum=HOUR_MS,
     )
     queued_bytes_per_connection_max: int = setting(
         32 * MIB, "bytes of responses queued for one connection before its reading pauses",

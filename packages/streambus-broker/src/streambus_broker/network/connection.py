@@ -58,6 +58,7 @@ _BURST_REQUESTS_MAX = 128  # one read may contain thousands of requests
 _BURST_S_MAX = 0.010  # limits a burst of few but expensive requests
 _UNFLUSHED_BURSTS_MAX = 25  # responses wait for at most this many bursts of `_BURST_S_MAX`
 _COALESCED_BYTES_MAX = 16 * 1024
+_PROGRESS_BYTES = 16 * 1024  # the largest TLS record
 _RESPONSE = int(FrameFlags.RESPONSE)
 _ERROR = int(FrameFlags.RESPONSE | FrameFlags.ERROR)
 _TRACED = int(FrameFlags.TRACED)
@@ -303,7 +304,9 @@ class Connection(asyncio.Protocol):
             self.frame_began_tick = -1
             server.release_memory(self)
         if self._partial:
-            if self.frame_began_tick < 0:
+            if self.frame_began_tick < 0 or restarts_timeout(
+                self._decoder.pending_bytes, len(data)
+            ):
                 self.frame_began_tick = server.tick
             server.reserve_memory(self, self._decoder.pending_bytes)
         if self._backlog:
@@ -599,6 +602,15 @@ class Connection(asyncio.Protocol):
         if route is not None:
             route.stats.errors += 1
         return error_frame(frame.api, frame.version, frame.correlation_id, code, detail)
+
+
+def restarts_timeout(total_bytes: int, read_bytes: int) -> bool:
+    """Whether a read that brings an unfinished request to ``total_bytes`` restarts its timeout.
+
+    Each `_PROGRESS_BYTES` do, so a client cannot hold memory by sending single bytes. Nothing
+    restarts the handshake timeout.
+    """
+    return total_bytes % _PROGRESS_BYTES < read_bytes
 
 
 def error_frame(api: int, version: int, correlation_id: int, code: int, detail: str) -> bytes:

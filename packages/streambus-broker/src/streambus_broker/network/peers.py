@@ -27,11 +27,14 @@ from streambus_protocol import (
     HandshakeRequest,
     HandshakeResponse,
     ProtocolError,
+    SilenceTimer,
+    Transfer,
     api_of,
     decode_message,
     encode_frame,
     encode_message,
     negotiate,
+    unacknowledged_bytes,
     version_for,
 )
 
@@ -105,7 +108,8 @@ class PeerConnection(asyncio.Protocol):
         self._decoder = FrameDecoder()
         self._transport: asyncio.Transport = cast("asyncio.Transport", None)
         self._pending: dict[int, tuple[asyncio.Future[Any], type[Any] | None, int]] = {}
-        self._correlation = 0
+        self._timers: dict[asyncio.Future[Any], asyncio.TimerHandle] = {}
+        self._correlation = self._reads = self._written_bytes = 0
         self._versions: dict[int, int] = {}
         self._loop = asyncio.get_running_loop()
         self.last_contact_s = self._loop.time()
@@ -125,7 +129,9 @@ class PeerConnection(asyncio.Protocol):
         """Decode responses, and complete their requests."""
         self.record_contact()
         try:
-            for frame in self._decoder.receive(data):
+            frames = self._decoder.receive(data)
+            self._reads += not frames
+            for frame in frames:
                 self._handle_response(frame)
         except ProtocolError as exc:
             self._fail_all(PeerError(f"the peer sent an invalid response: {exc}", exc.code))
@@ -201,13 +207,13 @@ class PeerConnection(asyncio.Protocol):
         self._correlation = (self._correlation + 1) & 0xFFFFFFFF
         self._pending[self._correlation] = (future, response, version)
         body = encode_message(request, version)
-        self._transport.write(encode_frame(api.key, version, 0, self._correlation, body))
+        self._write(encode_frame(api.key, version, 0, self._correlation, body))
         return future
 
     async def request(
         self, request: tuple[Any, ...], response: type[_ResponseT], timeout_s: float
     ) -> _ResponseT:
-        """Send a request and wait for its response.
+        """Send a request and wait for its response, or for ``timeout_s`` without progress.
 
         Raises:
             PeerError: The connection broke, the time ran out, or the whole request was refused.
@@ -217,13 +223,32 @@ class PeerConnection(asyncio.Protocol):
         )
         return reply
 
-    @staticmethod
-    async def _await_response(timeout_s: float, response: asyncio.Future[Any]) -> Any:
+    def _write(self, frame: bytes) -> None:
+        self._written_bytes += len(frame)
+        self._transport.write(frame)
+
+    def _transfer(self) -> Transfer:
+        if self.closed.is_set():
+            return Transfer(self._reads)
+        in_kernel = unacknowledged_bytes(self._transport.get_extra_info("socket"))
+        return Transfer(self._reads, self._written_bytes, self.queued_bytes + in_kernel)
+
+    async def _await_response(self, timeout_s: float, response: asyncio.Future[Any]) -> Any:
+        self._watch(response, SilenceTimer(timeout_s, self._loop.time(), self._reads), timeout_s)
         try:
-            async with asyncio.timeout(timeout_s):
-                return await response
-        except TimeoutError:
-            raise PeerError(f"no response within {timeout_s:g} s") from None
+            return await response
+        finally:
+            self._timers.pop(response).cancel()
+
+    def _watch(self, response: asyncio.Future[Any], silence: SilenceTimer, limit_s: float) -> None:
+        def check() -> None:
+            if not silence.has_expired(self._loop.time(), self._transfer()):
+                self._watch(response, silence, limit_s)
+            elif not response.done():
+                response.set_exception(PeerError(f"no response within {limit_s:g} s"))
+                response.exception()  # as in `_fail_all`
+
+        self._timers[response] = self._loop.call_at(silence.check_at, check)
 
     def send_one_way(self, request: tuple[Any, ...]) -> bool:
         """Send a request that has no response; return False if it was dropped."""
@@ -231,9 +256,7 @@ class PeerConnection(asyncio.Protocol):
         version = self._versions.get(api.key)
         if self.closed.is_set() or version is None or self.queued_bytes > _QUEUED_BYTES_MAX:
             return False
-        self._transport.write(
-            encode_frame(api.key, version, 0, 0, encode_message(request, version))
-        )
+        self._write(encode_frame(api.key, version, 0, 0, encode_message(request, version)))
         return True
 
     async def probe(self, timeout_s: float) -> None:

@@ -8,6 +8,7 @@ from streambus_client._network.metadata import STALE_METADATA_CODES
 from streambus_client._network.operations import (
     Call,
     RetryDeadline,
+    connect_timeout_s,
     leader,
     leader_check_for,
 )
@@ -58,7 +59,11 @@ def request_leaders(
                 check = leader_check_for(session, address, led, attempts, repeatable=False)
                 left_s = max(deadline - session.clock(), 0.001)
                 try:
-                    responses.append((yield Call(address, part, left_s, leader_check=check)))
+                    call = Call(
+                        address, part, left_s, connect_s=connect_timeout_s(attempts),
+                        leader_check=check, total_s=left_s,
+                    )  # fmt: skip
+                    responses.append((yield call))
                     failed |= _errors(led, responses[-1].partitions)
                 except ClientError as error:
                     failed |= dict.fromkeys(led, error)

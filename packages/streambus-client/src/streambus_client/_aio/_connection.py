@@ -26,7 +26,7 @@ from streambus_client._network.connection import (
     ConnectionCore,
     Response,
 )
-from streambus_client._network.operations import OVERDUE_S, LeaderCheckSchedule
+from streambus_client._network.operations import OVERDUE_S, ResponseWait
 from streambus_client._network.sockets import NO_TLS, configure_socket, find_certificate_error
 from streambus_client._network.sockets import reason_of as reason_of_socket
 from streambus_client.errors import (
@@ -34,6 +34,7 @@ from streambus_client.errors import (
     ConnectionLostError,
     RequestTimedOutError,
 )
+from streambus_protocol import Transfer, unacknowledged_bytes
 
 if TYPE_CHECKING:
     import ssl
@@ -46,6 +47,7 @@ if TYPE_CHECKING:
     from streambus_client._security import Security
 
 RECEIVE_BYTES = 256 * 1024
+_SEND_BUFFER_BYTES_MIN = 16 * 1024
 _CONNECTION_ERRORS = (
     OSError,
     anyio.EndOfStream,
@@ -113,6 +115,14 @@ class AsyncConnection:
         self._replies: dict[int, ResponseFuture] = {}
         self._send_lock = anyio.Lock(fast_acquire=True)  # writing yields anyway
         self._stream: ByteStream | None = None
+        self._socket: object = None
+        self._written_bytes = 0
+        self._waiting_bytes = 0  # of the requests that wait for the send lock
+
+    def transfer(self) -> Transfer:
+        """The connection's progress, for a timeout."""
+        queued_bytes = 0 if self.closed else unacknowledged_bytes(self._socket)
+        return Transfer(self.core.reads, self._written_bytes, self._waiting_bytes + queued_bytes)
 
     async def open(self, timeout_s: float) -> None:
         """Connect and complete the handshake within ``timeout_s``; ``read`` must run afterwards.
@@ -129,6 +139,7 @@ class AsyncConnection:
                 endpoint = await self._connect(anyio.current_time() + timeout_s)
                 assert self._stream is not None
                 raw = self._stream.extra(SocketAttribute.raw_socket, None)  # noqa: S610 - not Django's
+                self._socket = raw
                 if isinstance(raw, socket.socket):
                     configure_socket(raw)
                 await self._stream.send(self.core.handshake())
@@ -246,10 +257,19 @@ class AsyncConnection:
         correlation_id, frame = self.core.request(message, answered=answered)
         if answered:
             self._replies[correlation_id] = reply
+        await self._write(correlation_id, frame)
+        return reply
+
+    async def _write(self, correlation_id: int, frame: bytes) -> None:
+        has_begun = False
+        self._written_bytes += len(frame)
+        self._waiting_bytes += len(frame)
         try:
             async with self._send_lock:
                 if self.closed or self._stream is None:  # may have closed during the lock wait
                     raise anyio.ClosedResourceError
+                has_begun = True
+                self._waiting_bytes -= len(frame)
                 await self._stream.send(frame)
         except _CONNECTION_ERRORS as error:
             self._replies.pop(correlation_id, None)
@@ -257,9 +277,13 @@ class AsyncConnection:
             raise ConnectionLostError(self.name, reason_of(error)) from error
         except BaseException:
             self._replies.pop(correlation_id, None)
-            await self.close("a request was interrupted while it was written")
+            if has_begun:
+                await self.close("a request was interrupted while it was written")
+            else:
+                self._written_bytes -= len(frame)
+                self._waiting_bytes -= len(frame)
+                self.core.forget(correlation_id)
             raise
-        return reply
 
     async def call(
         self,
@@ -269,44 +293,81 @@ class AsyncConnection:
         answered: bool = True,
         gives_up: Callable[[], Awaitable[bool]] | None = None,
         overdue_s: float = OVERDUE_S,
+        total_s: float = math.inf,
     ) -> Any:
         """Send a request and wait for its response; return None if ``answered`` is false.
 
         If no response has arrived after ``overdue_s`` seconds, ``gives_up`` is called periodically.
-        The request is abandoned when that callback returns True.
+        The request is abandoned when that callback returns True. It times out after ``timeout_s``
+        of silence, or after ``total_s`` in all.
 
         Raises:
             ConnectionLostError: the connection was lost before the response arrived.
-            RequestTimedOutError: no response in time; the connection is closed.
+            RequestTimedOutError: no response in time. The connection is closed, unless an earlier
+                request still waits on it.
             ClientError: the broker refused the request as a whole.
         """
-        with anyio.move_on_after(timeout_s):
-            reply = await self.send_request(message, answered=answered)
-            if not answered:
-                return None
-            await self._wait_for_response(reply, gives_up, overdue_s)
-            return reply.message()
-        await self.close("a request timed out")
+        now, reply = anyio.current_time(), ResponseFuture(None)
+        wait = ResponseWait(now, self.core.reads, timeout_s, overdue_s, now + total_s)
+        is_idle = answered and not self.core.in_flight_count and not self._send_lock.locked()
+        correlation_id, frame = self.core.request(message, answered=answered)
+        try:
+            self._replies[correlation_id] = reply
+            if len(frame) <= _SEND_BUFFER_BYTES_MIN and (is_idle or not answered):
+                with anyio.move_on_after(min(timeout_s, total_s)) as limit:
+                    await self._write_for(reply, correlation_id, frame, answered)
+                if not limit.cancelled_caught:
+                    await self._wait_for_response(reply, wait, gives_up)
+            else:  # the write may block, and the timers must run meanwhile
+                try:
+                    async with anyio.create_task_group() as group:
+                        group.start_soon(self._write_for, reply, correlation_id, frame, answered)
+                        await self._wait_for_response(reply, wait, gives_up)
+                        if reply.response is None:
+                            group.cancel_scope.cancel()
+                except BaseExceptionGroup as errors:
+                    raise errors.exceptions[0] from None
+            if reply.done:
+                return reply.message()
+            if next(iter(self._replies.values()), reply) is reply:
+                await self.close("a request timed out")
+        finally:
+            self._replies.pop(correlation_id, None)
         raise RequestTimedOutError(f"{self.name} did not respond within {timeout_s:.3g} s")
+
+    async def _write_for(
+        self, reply: ResponseFuture, correlation_id: int, frame: bytes, answered: bool
+    ) -> None:
+        """Write a request, and complete ``reply`` if no response will come."""
+        try:
+            await self._write(correlation_id, frame)
+        except ConnectionLostError as error:
+            if not reply.done:
+                reply.end(None, error)
+        else:
+            if not answered:
+                reply.end(Response(correlation_id, None, None), None)
 
     async def _wait_for_response(
         self,
         reply: ResponseFuture,
+        wait: ResponseWait,
         gives_up: Callable[[], Awaitable[bool]] | None,
-        overdue_s: float,
     ) -> None:
-        """Wait for a response; close the connection if the request is abandoned."""
+        """Wait for a response or its timeout; close the connection if the request is abandoned."""
         waits, what = self._session.waits, f"a response from {self.name}"
-        leader_checks = LeaderCheckSchedule(anyio.current_time() + overdue_s)
         try:
             while not reply.done:
-                with anyio.CancelScope(deadline=leader_checks.at):
+                with anyio.CancelScope(deadline=wait.check_at):
                     await reply.wait()
-                if not reply.done:
+                if reply.done or wait.has_expired(now := anyio.current_time(), self.transfer()):
+                    return
+                if now >= wait.leader_checks.at:
                     waits.record(what, "it is overdue")
-                    if gives_up is not None and await gives_up() and not reply.done:
-                        await self.close("the broker is unresponsive and no longer the leader")
-                    leader_checks.schedule_next(anyio.current_time())
+                    with anyio.CancelScope(deadline=wait.deadline):
+                        if gives_up is not None and await gives_up() and not reply.done:
+                            await self.close("the broker is unresponsive and no longer the leader")
+                    wait.on_leader_check(anyio.current_time())
         finally:
             waits.finish(what)
 

@@ -10,13 +10,13 @@ import anyio
 from streambus_client._aio._pool import AsyncConnectionPool
 from streambus_client._aio._positions import AsyncPositionClient
 from streambus_client._aio._signal import Signal
-from streambus_client._network.connection import ResponseTimeout
-from streambus_client._network.operations import LeaderCheckSchedule
+from streambus_client._network.operations import ResponseWait
 from streambus_client.errors import (
     ClientError,
     ConnectionLostError,
     RequestTimedOutError,
 )
+from streambus_protocol import Transfer
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
@@ -38,21 +38,19 @@ This matters if the application never yields to the event loop.
 class InFlightFetch:
     """A fetch request that has been sent and awaits its response."""
 
-    __slots__ = ("call", "connection", "idle_timeout", "leader_checks", "reply")
+    __slots__ = ("call", "connection", "reply", "wait")
 
     def __init__(
         self,
         call: FetchCall,
         connection: AsyncConnection,
         reply: ResponseFuture,
-        overdue_at: float,
-        idle_timeout: ResponseTimeout,
+        wait: ResponseWait,
     ) -> None:
         self.call = call
         self.connection = connection
         self.reply = reply
-        self.leader_checks = LeaderCheckSchedule(overdue_at)
-        self.idle_timeout = idle_timeout
+        self.wait = wait
 
 
 class AsyncFetchingClient(AsyncPositionClient):
@@ -206,10 +204,7 @@ class AsyncFetchingClient(AsyncPositionClient):
         wait_s = left_s if due is None else max(min(left_s, due - now), 0.001)
         if not self._in_flight:
             return min(wait_s, self._session.options.backoff.max_s)
-        first = min(
-            min(each.idle_timeout.deadline, each.leader_checks.at)
-            for each in self._in_flight.values()
-        )
+        first = min(each.wait.check_at for each in self._in_flight.values())
         return max(min(wait_s, first - now), 0.001)
 
     async def _send_fetches(self) -> None:
@@ -268,19 +263,16 @@ class AsyncFetchingClient(AsyncPositionClient):
             fetcher.on_failure(call, error, session.clock())
             return
         now = session.clock()
-        idle_timeout = ResponseTimeout(
-            connection.core, now, fetcher.response_timeout_s(call.node_id)
-        )
-        self._in_flight[call.node_id] = InFlightFetch(
-            call, connection, reply, now + fetcher.overdue_s, idle_timeout
-        )
+        timeout_s = fetcher.response_timeout_s(call.node_id)
+        wait = ResponseWait(now, connection.core.reads, timeout_s, fetcher.overdue_s)
+        self._in_flight[call.node_id] = InFlightFetch(call, connection, reply, wait)
 
     async def _handle_overdue(self) -> None:
         """Abandon overdue fetches whose partitions have moved to another broker."""
         now = self._session.clock()
         overdue = [
             each for each in self._in_flight.values()
-            if not each.reply.done and each.leader_checks.at <= now
+            if not each.reply.done and each.wait.leader_checks.at <= now
         ]  # fmt: skip
         if overdue:
             await self._run_shared("leaders", partial(self._refresh_leaders, overdue))
@@ -289,7 +281,7 @@ class AsyncFetchingClient(AsyncPositionClient):
         await self._run(self._core.refresh_leaders([fetch.call for fetch in overdue]))
         now, fetcher = self._session.clock(), self._core.fetcher
         for fetch in overdue:
-            fetch.leader_checks.schedule_next(now)
+            fetch.wait.on_leader_check(now)
             if not fetch.reply.done and fetcher.has_moved(fetch.call, now):
                 await fetch.connection.close("the broker is unresponsive")
 
@@ -298,7 +290,7 @@ class AsyncFetchingClient(AsyncPositionClient):
         now = self._session.clock()
         for node, fetch in list(self._in_flight.items()):
             if not fetch.reply.done:
-                if not fetch.idle_timeout.has_expired(now):
+                if not fetch.wait.has_expired(now, Transfer(fetch.connection.core.reads)):
                     continue
                 late = RequestTimedOutError(f"{fetch.connection.name} did not respond to a fetch")
                 fetch.reply.end(None, late)

@@ -150,7 +150,7 @@ class AsyncRunner:
         return [results[index] for index in range(len(operations))]
 
     async def _run_leader_check(self, leader_check: LeaderCheck, pool: AsyncConnectionPool) -> bool:
-        return await self.run(leader_check(), pool)
+        return await self.run(leader_check(), pool.for_leader_checks())
 
 
 class AsyncClient:

@@ -34,6 +34,13 @@ class AsyncConnectionPool:
         self._tasks = tasks
         self._connections: dict[Address, AsyncConnection] = {}
         self._closed = False
+        self._checks: AsyncConnectionPool | None = None
+
+    def for_leader_checks(self) -> AsyncConnectionPool:
+        """A second pool, so that a check does not wait behind the request that it is about."""
+        if self._checks is None and not self._closed:
+            self._checks = AsyncConnectionPool(self._session, self._tasks)
+        return self._checks or self
 
     def ready(self, address: Address) -> AsyncConnection | None:
         """The connection to an address, if it is open."""
@@ -105,6 +112,7 @@ class AsyncConnectionPool:
                 answered=call.answered,
                 gives_up=gives_up,
                 overdue_s=call.holds_s + OVERDUE_S,
+                total_s=call.total_s,
             )
         except (ConnectionLostError, RequestTimedOutError) as error:
             self._session.circuits.record_failure(call.address, str(error), self._session.clock())
@@ -115,8 +123,12 @@ class AsyncConnectionPool:
         self._closed = True
         for connection in list(self._connections.values()):
             await connection.close("the client was closed")
+        if self._checks is not None:
+            await self._checks.close()
 
     def close_after_fork(self) -> None:
         """Give up a forked child's copies of the sockets; the parent's stay open."""
         for connection in self._connections.values():
             connection.close_after_fork()
+        if self._checks is not None:
+            self._checks.close_after_fork()

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import contextlib
 import math
+import selectors
 import socket
 import struct
 from typing import TYPE_CHECKING, Any, NoReturn
@@ -26,7 +27,7 @@ from streambus_client._network.connection import (
     ConnectionCore,
     Response,
 )
-from streambus_client._network.operations import OVERDUE_S, LeaderCheckSchedule
+from streambus_client._network.operations import OVERDUE_S, ResponseWait
 from streambus_client._network.sockets import (
     SelfClosingSocket,
     configure_socket,
@@ -38,6 +39,7 @@ from streambus_client.errors import (
     ProtocolViolationError,
     RequestTimedOutError,
 )
+from streambus_protocol import Transfer, unacknowledged_bytes
 
 if TYPE_CHECKING:
     import ssl
@@ -85,6 +87,13 @@ class BlockingConnection:
         self._spin = BusyPoll() if may_spin() else None
         self._encrypt: Callable[[bytes], bytes] | None = None
         self._queued: bytes | memoryview = b""
+        self._written_bytes = 0  # by `send_queued`; other writes end before a wait begins
+
+    def transfer(self) -> Transfer:
+        """The connection's progress, for a timeout."""
+        unsent = len(self._queued)
+        queued_bytes = unsent + unacknowledged_bytes(self.socket)
+        return Transfer(self.core.reads, self._written_bytes + unsent, queued_bytes)
 
     def open(self, timeout_s: float, endpoints: Endpoints) -> None:
         """Connect and complete the handshake within ``timeout_s``.
@@ -226,6 +235,7 @@ class BlockingConnection:
                 self._set_timeout(self._options.request_timeout_s if blocking else 0.0)
             while queued := self._queued:
                 sent = self.socket.send(queued, 0 if blocking else _DONT_WAIT)
+                self._written_bytes += sent
                 self._queued = memoryview(queued)[sent:] if sent < len(queued) else b""
         except OSError as error:
             if blocking or not isinstance(error, BlockingIOError):
@@ -251,23 +261,25 @@ class BlockingConnection:
         gives_up: Callable[[], bool] | None = None,
         *,
         overdue_s: float = OVERDUE_S,
+        total_s: float = math.inf,
     ) -> Response:
-        """Wait for the response to a sent request: a message or the broker's error.
+        """Write the rest of a request, and wait for its response or the broker's error.
 
         Args:
             correlation_id: the request's correlation id.
-            timeout_s: the time limit, in seconds.
+            timeout_s: the longest allowed silence, in seconds.
             gives_up: called periodically while the response is overdue; True ends the wait.
             overdue_s: seconds to wait before ``gives_up`` is first called.
+            total_s: the time limit even for a transfer that makes progress, in seconds.
 
         Raises:
             ConnectionLostError: the connection was lost; the socket is now closed.
             RequestTimedOutError: no response in time; the connection is closed.
         """
         now = monotonic()
-        watch = None if gives_up is None else (LeaderCheckSchedule(now + overdue_s), gives_up)
+        wait = ResponseWait(now, self.core.reads, timeout_s, overdue_s, now + total_s)
         try:
-            return self._receive_until(correlation_id, now + timeout_s, watch)
+            return self._wait_for_response(correlation_id, wait, gives_up)
         except BaseException:
             self.close()
             raise
@@ -410,32 +422,40 @@ class BlockingConnection:
             raise error
         raise ConnectionLostError(self.name, reason_of(error)) from error
 
-    def _receive_until(
-        self,
-        correlation_id: int,
-        deadline: float,
-        watch: tuple[LeaderCheckSchedule, Callable[[], bool]] | None = None,
+    def _receive_until(self, correlation_id: int, deadline: float) -> Response:
+        left_s = deadline - monotonic()
+        return self.finish(correlation_id, left_s, total_s=left_s)
+
+    def _wait_for_response(
+        self, correlation_id: int, wait: ResponseWait, gives_up: Callable[[], bool] | None
     ) -> Response:
-        """Receive until a response is complete, times out or is abandoned."""
-        until = deadline if watch is None else min(watch[0].at, deadline)
+        """Write and receive until a response is complete, times out or is abandoned."""
         while True:
             # Round to milliseconds, so that most requests can reuse the socket's current timeout.
-            responses = self.receive(max(math.ceil((until - monotonic()) * 1000), 0) / 1000)
-            if responses:
+            wait_s = max(math.ceil((wait.check_at - monotonic()) * 1000), 0) / 1000
+            if self._queued and not self.send_queued(blocking=False):
+                self._wait_writable(wait_s)
+            elif responses := self.receive(wait_s):
                 return self._match_response(responses, correlation_id)
             now = monotonic()
-            if now >= deadline:
-                self.close()
+            if now < wait.check_at:
+                continue
+            if wait.has_expired(now, self.transfer()):
                 raise RequestTimedOutError(f"{self.name} did not respond in time")
-            if watch is not None and now >= until:
-                leader_checks, should_abandon = watch
-                if should_abandon():
-                    self.close()
+            if now >= wait.leader_checks.at:
+                if gives_up is not None and gives_up():
                     raise RequestTimedOutError(
                         f"{self.name} is unresponsive and no longer the leader"
                     )
-                leader_checks.schedule_next(monotonic())
-                until = min(leader_checks.at, deadline)
+                wait.on_leader_check(monotonic())
+
+    def _wait_writable(self, timeout_s: float) -> None:
+        with getattr(selectors, "PollSelector", selectors.SelectSelector)() as selector:
+            try:
+                selector.register(self.socket, selectors.EVENT_WRITE)
+            except ValueError:  # another thread has closed the socket; the next write fails
+                return
+            selector.select(timeout_s)
 
     def _match_response(self, responses: list[Response], correlation_id: int) -> Response:
         if len(responses) != 1 or responses[0].correlation_id != correlation_id:

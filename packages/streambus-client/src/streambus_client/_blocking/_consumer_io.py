@@ -18,13 +18,13 @@ from streambus_client._blocking._pending_fetch import FastFetch, InFlightFetch, 
 from streambus_client._blocking._positions import PositionClient
 from streambus_client._clock import monotonic
 from streambus_client._consumer.fast_fetch import FetchTemplate
-from streambus_client._network.connection import ResponseTimeout
+from streambus_client._network.operations import ResponseWait
 from streambus_client.errors import (
     ClientError,
     ConnectionLostError,
     RequestTimedOutError,
 )
-from streambus_protocol import ApiKey, plain_fetched
+from streambus_protocol import ApiKey, Transfer, plain_fetched
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -294,20 +294,22 @@ class FetchingClient(PositionClient):
         if due is not None:
             left_s = min(left_s, due - now)
         for fetch in self._in_flight.values():
-            left_s = min(left_s, fetch.leader_checks.at - now)
+            left_s = min(left_s, fetch.wait.check_at - now)
         # Whole milliseconds let most receives reuse the socket's current timeout.
         return math.ceil(left_s * 1000) / 1000 if left_s > 0 else 0.0
 
     def _handle_overdue(self) -> None:
         """Abandon overdue fetches whose partitions have moved to another broker."""
         now, fetcher = monotonic(), self._core.fetcher
-        overdue = [fetch for fetch in self._in_flight.values() if fetch.leader_checks.at <= now]
+        overdue = [
+            fetch for fetch in self._in_flight.values() if fetch.wait.leader_checks.at <= now
+        ]
         if not overdue:
             return
         self._run(self._core.refresh_leaders([fetch.call for fetch in overdue]))
         now = monotonic()
         for fetch in overdue:
-            fetch.leader_checks.schedule_next(now)
+            fetch.wait.on_leader_check(now)
             if fetcher.has_moved(fetch.call, now):
                 fetch.connection.close()
                 moved = ConnectionLostError(fetch.connection.name, "the broker is unresponsive")
@@ -338,10 +340,9 @@ class FetchingClient(PositionClient):
     ) -> InFlightFetch:
         """Record an in-flight request and its send time."""
         fetcher = self._core.fetcher
-        idle_timeout = ResponseTimeout(
-            connection.core, began, fetcher.response_timeout_s(call.node_id)
-        )
-        fetch = InFlightFetch(call, connection, began + fetcher.overdue_s, idle_timeout)
+        timeout_s = fetcher.response_timeout_s(call.node_id)
+        wait = ResponseWait(began, connection.core.reads, timeout_s, fetcher.overdue_s)
+        fetch = InFlightFetch(call, connection, wait)
         self._in_flight[call.node_id] = fetch
         return fetch
 
@@ -364,7 +365,7 @@ class FetchingClient(PositionClient):
                 received_bytes = core.unfinished_bytes  # the rest may have arrived, too
                 responses = fetch.connection.receive(0.0)
             now = monotonic()
-            if not responses and fetch.idle_timeout.has_expired(now):
+            if not responses and fetch.wait.has_expired(now, Transfer(fetch.connection.core.reads)):
                 fetch.connection.close()
                 raise RequestTimedOutError(f"{fetch.connection.name} did not respond to a fetch")
         except ClientError as error:

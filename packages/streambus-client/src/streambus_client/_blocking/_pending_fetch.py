@@ -8,8 +8,8 @@ import socket
 from typing import TYPE_CHECKING
 
 from streambus_client._clock import monotonic
-from streambus_client._network.operations import LeaderCheckSchedule
 from streambus_client._network.sockets import SelfClosingSocket
+from streambus_protocol import Transfer
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from streambus_client._consumer.fast_fetch import FetchTemplate
     from streambus_client._consumer.fetcher import FetchCall
     from streambus_client._consumer.partition_reader import PartitionReader
-    from streambus_client._network.connection import ResponseTimeout
+    from streambus_client._network.operations import ResponseWait
     from streambus_protocol import PlainFetched
 
 
@@ -28,24 +28,15 @@ class InFlightFetch:
     Attributes:
         call: The request.
         connection: The connection that carries the request.
-        leader_checks: The schedule for checking whether the partitions have moved to another
-            broker.
-        idle_timeout: The response's idle timeout.
+        wait: The response's timers.
     """
 
-    __slots__ = ("call", "connection", "idle_timeout", "leader_checks")
+    __slots__ = ("call", "connection", "wait")
 
-    def __init__(
-        self,
-        call: FetchCall,
-        connection: BlockingConnection,
-        overdue_at: float,
-        idle_timeout: ResponseTimeout,
-    ) -> None:
+    def __init__(self, call: FetchCall, connection: BlockingConnection, wait: ResponseWait) -> None:
         self.call = call
         self.connection = connection
-        self.leader_checks = LeaderCheckSchedule(overdue_at)
-        self.idle_timeout = idle_timeout
+        self.wait = wait
 
 
 class Wakeup:
@@ -88,7 +79,9 @@ def select_ready(
     return [
         fetch
         for fetch, fd in zip(fetches, fds, strict=True)
-        if fd < 0 or fd in ready or fetch.idle_timeout.has_expired(now)
+        if fd < 0
+        or fd in ready
+        or fetch.wait.has_expired(now, Transfer(fetch.connection.core.reads))
     ]
 
 

@@ -15,6 +15,7 @@ Rules:
 from __future__ import annotations
 
 import contextlib
+import math
 import threading
 import weakref
 from collections import defaultdict, deque
@@ -126,7 +127,8 @@ class ConnectionPool:
         """
         connection = self.take(call.address, min(call.timeout_s, call.connect_s))
         try:
-            correlation_id = connection.send_request(call.request, answered=call.answered)
+            correlation_id = connection.queue_request(call.request, answered=call.answered)
+            connection.send_queued(blocking=not call.answered)
         except ConnectionLostError as error:
             self.record_failure(call.address, error)
             raise
@@ -135,7 +137,12 @@ class ConnectionPool:
             return None
         overdue_s = call.holds_s + OVERDUE_S
         response = self.finish(
-            connection, correlation_id, call.timeout_s, gives_up, overdue_s=overdue_s
+            connection,
+            correlation_id,
+            call.timeout_s,
+            gives_up,
+            overdue_s=overdue_s,
+            total_s=call.total_s,
         )
         if response.error is not None:
             raise response.error
@@ -149,6 +156,7 @@ class ConnectionPool:
         gives_up: Callable[[], bool] | None = None,
         *,
         overdue_s: float = OVERDUE_S,
+        total_s: float = math.inf,
     ) -> Response:
         """Wait for a response, and report the wait in the client's health if it is overdue.
 
@@ -161,7 +169,9 @@ class ConnectionPool:
             return gives_up is not None and gives_up()
 
         try:
-            response = connection.finish(correlation_id, timeout_s, overdue, overdue_s=overdue_s)
+            response = connection.finish(
+                correlation_id, timeout_s, overdue, overdue_s=overdue_s, total_s=total_s
+            )
         except (ConnectionLostError, RequestTimedOutError) as error:
             self.record_failure(connection.address, error)
             raise

@@ -99,6 +99,7 @@ class ConnectionCore:
         self._versions: dict[int, int] = {}
         self.broker: HandshakeResponse | None = None
         self.has_logged_in = False
+        self.reads = 0  # counts the parts of long responses, and responses to the oldest request
         self.frame_bytes_max = FRAME_BYTES_MAX  # the request limit, set by the handshake
 
     @property
@@ -190,6 +191,10 @@ class ConnectionCore:
         """Register a request that was encoded elsewhere with an id from ``next_id``."""
         self._waiting[correlation_id] = (APIS[key], self.version(key))
 
+    def forget(self, correlation_id: int) -> None:
+        """Unregister a request that was never sent."""
+        self._waiting.pop(correlation_id, None)
+
     def receive(self, data: bytes) -> list[Response]:
         """Consume received bytes, and return the responses that they complete.
 
@@ -205,6 +210,8 @@ class ConnectionCore:
             raise ProtocolViolationError(
                 f"{self.address} does not speak StreamBus ({error}): check the address"
             ) from error
+        if not frames or frames[0].correlation_id == next(iter(self._waiting), None):
+            self.reads += 1
         return [*map(self._match_response, frames)]
 
     def _match_response(self, frame: Frame) -> Response:
@@ -238,37 +245,3 @@ class ConnectionCore:
         self.broker = message
         self.frame_bytes_max = message.frame_bytes_max
         self._versions = negotiate(message.apis)
-
-
-class ResponseTimeout:
-    """The idle timeout of a pending response, extended whenever more bytes arrive.
-
-    This detects a dead connection quickly, without timing out a slow transfer.
-
-    Args:
-        core: The connection's state.
-        began: When the request was sent, in seconds.
-        wait_limit_s: The longest allowed silence.
-
-    Attributes:
-        deadline: When the response times out unless more bytes arrive, in seconds.
-    """
-
-    __slots__ = ("_core", "_received_bytes", "_wait_limit_s", "deadline")
-
-    def __init__(self, core: ConnectionCore, began: float, wait_limit_s: float) -> None:
-        self._core = core
-        self._wait_limit_s = wait_limit_s
-        self._received_bytes = 0
-        self.deadline = began + wait_limit_s
-
-    def has_expired(self, now: float) -> bool:
-        """Whether the response has timed out."""
-        if now < self.deadline:
-            return False
-        received_bytes = self._core.unfinished_bytes
-        if received_bytes <= self._received_bytes:
-            return True
-        self._received_bytes = received_bytes
-        self.deadline = now + self._wait_limit_s
-        return False

@@ -2,14 +2,19 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from streambus_client._network.metadata import NO_NODE
 from streambus_client._network.operations import (
+    NO_RESPONSE,
+    RESPONSE_TIMEOUT_S,
     Call,
     Operation,
     RetryDeadline,
     Session,
+    connect_timeout_s,
+    refresh_leaders,
     refresh_metadata,
     response_timeout_s,
 )
@@ -19,10 +24,25 @@ from streambus_client.errors import (
 )
 from streambus_protocol import (
     ErrorCode,
+    MetadataRequest,
 )
 
 if TYPE_CHECKING:
     from collections.abc import Callable
+
+    from streambus_client._addresses import Address
+
+
+def _has_controller_changed(session: Session, address: Address) -> Operation[bool]:
+    """Whether another broker has replaced an unresponsive controller."""
+    yield from refresh_leaders(session, (address,), ())
+    if session.cluster.brokers.get(session.cluster.controller, address) == address:
+        return False
+    try:  # a controller that has handed over still completes its requests
+        yield Call(address, MetadataRequest(()), RESPONSE_TIMEOUT_S)
+    except ClientError:
+        return True
+    return False
 
 
 def request_controller(
@@ -61,15 +81,21 @@ def request_controller(
             else:
                 left_s = max(deadline - session.clock(), 0.001)
                 timeout_s = response_timeout_s(session.options, attempts, repeatable=repeatable)
+                call = Call(
+                    address, request, min(timeout_s, left_s), connect_s=connect_timeout_s(attempts),
+                    leader_check=partial(_has_controller_changed, session, address), total_s=left_s,
+                )  # fmt: skip
                 attempts += 1
                 try:
-                    response = yield Call(address, request, min(timeout_s, left_s))
+                    response = yield call
                     code, detail = code_of(response)
                     if not code or (uncertain and code == done_code):
                         return response
                     failure = error_for(code, subject, detail or "")
                     uncertain |= code == ErrorCode.REQUEST_TIMED_OUT
                 except ClientError as error:
+                    if isinstance(error, NO_RESPONSE):
+                        session.cluster.note_response(address, came=False)
                     failure = error
                     uncertain = True
             if not failure.retriable:

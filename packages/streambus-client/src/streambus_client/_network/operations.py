@@ -34,6 +34,8 @@ from streambus_protocol import (
     ErrorCode,
     MetadataRequest,
     MetadataResponse,
+    SilenceTimer,
+    Transfer,
 )
 
 if TYPE_CHECKING:
@@ -55,6 +57,8 @@ This check costs only one metadata request, so it always comes before abandoning
 request, which could mean resending to a broker that is merely slow.
 """
 LEADER_CHECK_PAUSE_S = 0.25
+_STALLED_S = 2.0
+"""The silence after which a transfer is overdue; longer than any pause between leader checks."""
 NO_RESPONSE = (ConnectionLostError, RequestTimedOutError)
 """Errors that mean that the broker did not respond, rather than that it rejected the request."""
 _LAST_CHECK_S = 0.05
@@ -106,6 +110,48 @@ class LeaderCheckSchedule:
         self.at = now + (LEADER_CHECK_PAUSE_S if often else RESPONSE_TIMEOUT_S)
 
 
+class ResponseWait:
+    """The timers of one pending response. Times are in seconds.
+
+    Args:
+        now: when the wait begins.
+        reads: the connection's `ConnectionCore.reads` at that time.
+        timeout_s: the longest allowed silence.
+        overdue_s: the time until the first leader check.
+        deadline: when to give up, even if the transfer is making progress.
+
+    Attributes:
+        leader_checks: their schedule, which progress postpones.
+    """
+
+    __slots__ = ("_silence", "deadline", "leader_checks")
+
+    def __init__(
+        self, now: float, reads: int, timeout_s: float, overdue_s: float, deadline: float = math.inf
+    ) -> None:
+        self._silence = SilenceTimer(timeout_s, now, reads, max(overdue_s - OVERDUE_S, 0.0))
+        self.deadline = deadline
+        self.leader_checks = LeaderCheckSchedule(now + overdue_s)
+
+    @property
+    def check_at(self) -> float:
+        """When `has_expired` must be called next."""
+        return min(self._silence.check_at, self.leader_checks.at, self.deadline)
+
+    def has_expired(self, now: float, transfer: Transfer) -> bool:
+        """Record the connection's progress, and return whether the request has timed out."""
+        is_silent = self._silence.has_expired(now, transfer)
+        if self._silence.has_progressed:
+            self.leader_checks = LeaderCheckSchedule(max(now + _STALLED_S, self.leader_checks.at))
+        return is_silent or now >= self.deadline
+
+    def on_leader_check(self, now: float) -> None:
+        """Schedule the next leader check. The time that this one waited is no process pause."""
+        waited_until = min(now, self.leader_checks.at + FAILOVER_S)
+        self._silence.check_at = max(self._silence.check_at, waited_until)
+        self.leader_checks.schedule_next(now)
+
+
 class Call(NamedTuple):
     """Send ``request`` to ``address`` and return the response message.
 
@@ -114,6 +160,9 @@ class Call(NamedTuple):
     I/O layer returns None without waiting for a response (a produce request with ``acks=0``). If
     there is no connection yet, connecting may take ``connect_s`` at most, and never longer than the
     configured connect timeout.
+
+    ``timeout_s`` limits silence: see ``SilenceTimer``. ``total_s`` limits the whole wait for the
+    response, and carries the caller's deadline.
 
     While the response is overdue, the I/O layer runs ``leader_check`` on the schedule of
     ``LeaderCheckSchedule``. If the check returns True, the I/O layer stops waiting and closes the
@@ -128,6 +177,7 @@ class Call(NamedTuple):
     connect_s: float = math.inf
     leader_check: LeaderCheck | None = None
     holds_s: float = 0.0
+    total_s: float = math.inf
 
 
 class Pause(NamedTuple):
@@ -255,8 +305,8 @@ def request_any(
 ) -> Operation[Any]:
     """Send a request to each broker in turn until one responds.
 
-    An attempt that has begun may run for at least ``attempt_s_min`` seconds, even past the
-    deadline.
+    With ``attempt_s_min``, an attempt that has begun continues past the deadline, until the broker
+    has been silent for that many seconds.
 
     Returns:
         The response and the address that gave it.
@@ -278,8 +328,9 @@ def request_any(
                     break  # a timeout would close a good connection, or waste a TLS handshake
                 attempt_s = max(min(left_s, wait_limit_s), attempt_s_min, 0.001)
                 timeout_s = min(session.options.request_timeout_s, attempt_s)
+                total_s = math.inf if attempt_s_min else max(left_s, timeout_s)
                 try:
-                    response = yield Call(address, request, timeout_s)
+                    response = yield Call(address, request, timeout_s, total_s=total_s)
                 except ClientError as error:
                     if not error.retriable:
                         raise
@@ -313,12 +364,12 @@ def request_one(
     """
     deadline = session.clock() + timeout_s
     try:
-        return (yield Call(address, request, timeout_s))
+        return (yield Call(address, request, timeout_s, total_s=timeout_s))
     except ConnectionLostError:
         left_s = deadline - session.clock()
         if left_s <= _LAST_CHECK_S:
             raise
-    return (yield Call(address, request, left_s))
+    return (yield Call(address, request, left_s, total_s=left_s))
 
 
 def refresh_metadata(
@@ -354,7 +405,8 @@ def refresh_leaders(
     for address in silent:
         session.cluster.note_response(address, came=False)
     with contextlib.suppress(ClientError):  # keep waiting, and check again later
-        yield from refresh_metadata(session, topics, session.clock() + RESPONSE_TIMEOUT_S)
+        deadline = session.clock() + RESPONSE_TIMEOUT_S
+        yield from refresh_metadata(session, topics, deadline, OVERDUE_S)
 
 
 def has_leader_changed(
@@ -387,8 +439,7 @@ def leader_check_for(
     """Build the check that decides whether to keep waiting for an overdue response."""
     if repeatable:
         return partial(has_leader_changed, session, address, partitions)
-    lost_at = session.clock() + FAILOVER_S * 2 ** min(failures, 10)
-    return _DeadConnectionCheck(session, address, partitions, lost_at)
+    return _DeadConnectionCheck(session, address, partitions, FAILOVER_S * 2 ** min(failures, 10))
 
 
 class _DeadConnectionCheck:
@@ -399,22 +450,35 @@ class _DeadConnectionCheck:
     request's connection is dead.
     """
 
-    __slots__ = ("_address", "_has_responded", "_lost_at", "_partitions", "_session")
+    __slots__ = (
+        "_address",
+        "_checked_at",
+        "_has_responded",
+        "_limit_s",
+        "_lost_at",
+        "_partitions",
+        "_session",
+    )
 
     def __init__(
         self,
         session: Session,
         address: Address,
         partitions: Iterable[TopicPartition],
-        lost_at: float,
+        limit_s: float,
     ) -> None:
         self._session = session
         self._address = address
         self._partitions = tuple(partitions)
-        self._lost_at = lost_at
+        self._limit_s = limit_s
+        self._checked_at = session.clock()
+        self._lost_at = self._checked_at + limit_s
         self._has_responded = False
 
     def __call__(self) -> Operation[bool]:
+        now = self._session.clock()
+        if now - self._checked_at >= _STALLED_S:  # bytes have moved, or this process was paused
+            self._lost_at, self._has_responded = now + self._limit_s - _STALLED_S, False
         if self._has_responded or (
             yield from has_leader_changed(self._session, self._address, self._partitions)
         ):
@@ -423,6 +487,7 @@ class _DeadConnectionCheck:
             with contextlib.suppress(ClientError):
                 yield Call(self._address, MetadataRequest(()), RESPONSE_TIMEOUT_S)
                 self._has_responded = True
+        self._checked_at = self._session.clock()
         return False
 
 
@@ -518,7 +583,7 @@ def request_leader(
             attempts += 1
             try:
                 response = yield Call(
-                    address, request, timeout_s, answered, connect_s, leader_check
+                    address, request, timeout_s, answered, connect_s, leader_check, total_s=left_s
                 )
                 code, detail = code_of(response)
                 if not code:
