@@ -2,6 +2,8 @@
 
 ``--combined`` adds transactions, compaction, a link and a backup, and concentrates on disk faults.
 
+``--progress`` keeps its faults in place, and checks that the clients finish their work anyway.
+
 ``--steady`` has each seed run for two virtual minutes under a load of about 200 operations a
 second, with a fault every five seconds. Without it, most seeds are short and dense with faults.
 """
@@ -12,6 +14,7 @@ from random import Random
 from typing import Any
 
 from tests.cluster.combined import CombinedScenario
+from tests.cluster.progress import ProgressScenario
 from tests.cluster.scenario import Scenario
 from tests.cluster.shape import steady
 from tests.support.seeds import simulate
@@ -22,6 +25,9 @@ def main(arguments: list[str]) -> int:
     if "--combined" in arguments:
         rest = [each for each in arguments if each != "--combined"]
         return simulate("cluster --combined", CombinedScenario, None, rest)
+    if "--progress" in arguments:
+        rest = [each for each in arguments if each != "--progress"]
+        return simulate("cluster --progress", ProgressScenario, None, rest)
     if "--steady" in arguments:
         rest = [each for each in arguments if each != "--steady"]
         return simulate("cluster --steady", _steady, None, rest)

@@ -2,6 +2,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from random import Random
 from typing import Any
 
 import anyio
@@ -224,3 +225,58 @@ def test_a_killed_process_logs_nothing(caplog: pytest.LogCaptureFixture) -> None
 
     simulation.run(main)
     assert caplog.messages == ["killed"]
+
+
+def on_echo_network(script):
+    simulation = Simulation(1)
+
+    async def main():
+        simulation.process("server", SERVER).start(serve)
+        await simulation.process("client", CLIENT).start(script, simulation.network)
+
+    simulation.run(main)
+
+
+async def echo_s(size):
+    """The time to connect, and to get some bytes back."""
+    began_s, sent, received = anyio.current_time(), Random(size).randbytes(size), b""
+    async with await anyio.connect_tcp(SERVER, 7) as stream:
+        await stream.send(sent)
+        while len(received) < size:
+            received += await stream.receive()
+    assert received == sent
+    return anyio.current_time() - began_s
+
+
+def test_connections_share_the_bandwidth_equally():
+    async def script(network):
+        link = network.limit_bandwidth([(CLIENT, SERVER)], 100_000)
+        aborted, _ = await network.connect(asyncio.Protocol, SERVER, 7)
+        aborted.write(bytes(1_000_000))
+        aborted.abort()
+        times_s = await asyncio.gather(echo_s(300_000), echo_s(100_000), echo_s(10))
+        assert times_s == pytest.approx([4, 2, 0], abs=0.1)
+        assert link.sent_bytes == pytest.approx(400_000, abs=2000)
+
+    on_echo_network(script)
+
+
+def test_distance_delays_the_handshake_and_the_data():
+    async def script(network):
+        network.set_distance(CLIENT, SERVER, 0.08)
+        network.heal()
+        assert await echo_s(10) == pytest.approx(0.16, abs=0.01)
+
+    on_echo_network(script)
+
+
+def test_silence_affects_only_open_connections():
+    async def script(network):
+        async with await anyio.connect_tcp(SERVER, 7) as stream:
+            network.silence(CLIENT, SERVER)
+            await stream.send(b"lost")
+            assert await echo_s(10) < 0.01
+            with pytest.raises(TimeoutError), anyio.fail_after(1000):
+                await stream.receive()
+
+    on_echo_network(script)

@@ -130,6 +130,19 @@ def upsertion(name: str, password: str, mechanism: int = 2) -> ScramCredentialUp
     return ScramCredentialUpsertion(name, mechanism, 4096, salt, salted)
 
 
+def test_a_user_with_a_short_salt_logs_in(world: World, client: KafkaClient) -> None:
+    def alter(salt: bytes) -> Any:
+        log_in(client, PLAIN)
+        salted = hashlib.pbkdf2_hmac("sha512", b"one", salt, 4096)
+        wanted = ScramCredentialUpsertion("sam", 2, 4096, salt, salted)
+        return client.ask(AlterUserScramCredentialsRequest((), (wanted,)), 0).results[0]
+
+    assert "salt" in alter(b"").error_message
+    assert not alter(b"salt").error_code
+    with world.raw() as native:
+        assert native.call(AuthenticateRequest(PLAIN, write_plain("sam", "one"))).session_ms > 0
+
+
 def test_kafka_tools_see_and_change_users(world: World, client: KafkaClient) -> None:
     def alter(*upserted: Any, deleted: tuple[Any, ...] = ()) -> list[int]:
         log_in(client, PLAIN)

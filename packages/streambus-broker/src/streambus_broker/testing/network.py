@@ -1,4 +1,4 @@
-"""An in-memory network with latency, connection resets, partitions and unresponsive hosts.
+"""An in-memory network with latency, limited bandwidth, resets, partitions and unresponsive hosts.
 
 Rules:
 
@@ -8,6 +8,7 @@ Rules:
   end.
 - Bytes sent across a network partition are delivered once the partition heals, as with TCP
   retransmission. ``cut`` resets connections at once.
+- Distance and bandwidth are properties of a route, which ``heal`` does not change.
 - A killed process's connections are reset. A power loss sends no reset: the peer notices only when
   it times out or writes to the restarted host. While a process is paused, its host still accepts
   data and connections.
@@ -22,6 +23,7 @@ from collections import deque
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
+from streambus_broker.testing.bottleneck import Bottleneck
 from streambus_broker.testing.loop import Handle, SimulatedProcess, current_process
 
 if TYPE_CHECKING:
@@ -124,6 +126,7 @@ class SimulatedTransport(asyncio.Transport):
         self.silent = False
         self.held: list[bytes | None] = []  # data that arrived while the route was blocked
         self._label = f"{remote[0]}:{remote[1]} -> {local[0]}:{local[1]}"
+        self._route = local[0], remote[0]
         self._network = network
         self._context = contextvars.copy_context()
         self._closing = False
@@ -234,9 +237,10 @@ class SimulatedTransport(asyncio.Transport):
         self._closing = True
         network = self._network
         network.loop.call_soon(self._connection_lost, error, context=self._context)
+        self._discard_unsent()
         if not self.silent:
             peer = self.peer
-            at_s = max(self._arrives_s, network.loop.now_s + network.latency_s())
+            at_s = max(self._arrives_s, network.loop.now_s + network.latency_s(self._route))
             network.at(
                 at_s, peer.tell, peer._connection_lost, ConnectionResetError("reset by peer")
             )
@@ -255,6 +259,7 @@ class SimulatedTransport(asyncio.Transport):
     def deliver(self, piece: bytes | None) -> None:
         """Receive bytes from the peer; None signals the end of the stream."""
         if self.lost:
+            self.peer._discard_unsent()  # a closed socket responds with a reset
             return
         if piece is not None and self._reading and not self._inbox:  # the usual case
             self._pass_to_protocol(piece)
@@ -264,11 +269,22 @@ class SimulatedTransport(asyncio.Transport):
             self._drain()
 
     def _send(self, piece: bytes | None) -> None:
+        """Send a chunk of data, through the route's bottleneck if it has one."""
+        if (bottleneck := self._network.bottlenecks.get(self._route)) and not self.silent:
+            bottleneck.send(self._propagate, piece)
+        else:
+            self._propagate(piece)
+
+    def _discard_unsent(self) -> None:
+        if bottleneck := self._network.bottlenecks.get(self._route):
+            bottleneck.discard(self._propagate)
+
+    def _propagate(self, piece: bytes | None) -> None:
         """Schedule the arrival of a chunk of data, after all earlier chunks."""
         if self.silent:
             return
         network = self._network
-        at_s = network.loop.now_s + network.latency_s()
+        at_s = network.loop.now_s + network.latency_s(self._route)
         if network.slowed:
             at_s += network.slowness_s(self)
         if at_s < self._arrives_s:
@@ -303,7 +319,7 @@ class SimulatedTransport(asyncio.Transport):
         # The peer process is dead: a running host sends a reset, a powered-off host nothing.
         network = self._network
         if network.is_up(self.remote[0]) and not self._is_process_dead():
-            at_s = network.loop.now_s + network.latency_s()
+            at_s = network.loop.now_s + network.latency_s(self._route)
             network.at(at_s, self.tell, self._connection_lost, ConnectionResetError("reset"))
 
     def _drain(self) -> None:
@@ -342,6 +358,8 @@ class SimulatedTransport(asyncio.Transport):
             return
         self.lost = self._closing = True
         self._inbox.clear()
+        if error is not None:
+            self._discard_unsent()
         self._network.transports.pop(self, None)
         if not self._is_process_dead():
             self.protocol.connection_lost(error)
@@ -364,6 +382,7 @@ class SimulatedNetwork:
         trouble_probability: The probability that a write gets a fault.
         blocked: The blocked routes, and how often each was blocked.
         slowed: The extra delay of each slowed route.
+        bottlenecks: The link of each route with limited bandwidth.
     """
 
     def __init__(self, simulation: World, faults: Faults | None = None) -> None:
@@ -375,6 +394,8 @@ class SimulatedNetwork:
         self.blocked: dict[tuple[str, str], int] = {}  # active blocks per route
         self.slowed: dict[tuple[str, str], float] = {}
         self.no_route: set[tuple[str, str]] = set()
+        self.bottlenecks: dict[tuple[str, str], Bottleneck] = {}
+        self._distances_s: dict[tuple[str, str], float] = {}
         self._down: dict[str, None] = {}
         self._held: dict[SimulatedTransport, None] = {}
         self._next_port = _EPHEMERAL_PORT
@@ -398,9 +419,10 @@ class SimulatedNetwork:
         """Randomly choose which kind of fault to inject into a write."""
         return self.random.choices(list(self._failures), list(self._failures.values()))[0]
 
-    def latency_s(self) -> float:
-        """Draw a one-way latency."""
-        return self._latency_min_s + self._latency_range_s * self.random.random()
+    def latency_s(self, route: tuple[str, str] = ("", "")) -> float:
+        """Draw a one-way latency, including the distance of a route (source, target)."""
+        drawn_s = self._latency_min_s + self._latency_range_s * self.random.random()
+        return drawn_s + self._distances_s.get(route, 0.0)
 
     def slowness_s(self, transport: SimulatedTransport) -> float:
         """The current extra delay of a route."""
@@ -409,6 +431,25 @@ class SimulatedNetwork:
     def at(self, when_s: float, call: Callable[..., object], *args: Any) -> None:
         """Schedule a network event, which happens even if the sender dies first."""
         self.loop.schedule(Handle(call, args, self._context, None, when_s))
+
+    def set_distance(self, one: str, other: str, round_trip_s: float) -> None:
+        """Add a round-trip time to the data, handshakes and resets between two hosts."""
+        self._distances_s[one, other] = self._distances_s[other, one] = round_trip_s / 2
+        self.simulation.trace("distance", one, other, round_trip_s)
+
+    def limit_bandwidth(self, routes: Iterable[tuple[str, str]], bytes_per_s: float) -> Bottleneck:
+        """Make some routes, each a (source, target) pair, share one link.
+
+        Raises:
+            ValueError: The bandwidth is not positive, or a route has a limit already.
+        """
+        routes = list(routes)
+        if bytes_per_s <= 0 or self.bottlenecks.keys() & routes:
+            raise ValueError("a route can have one bandwidth limit, which must be positive")
+        link = Bottleneck(bytes_per_s, lambda wait_s, call: self.at(self.loop.now_s + wait_s, call))
+        self.bottlenecks.update(dict.fromkeys(routes, link))
+        self.simulation.trace("bandwidth", str(routes), bytes_per_s)
+        return link
 
     # --- faults --------------------------------------------------------------------------------
 
@@ -460,6 +501,16 @@ class SimulatedNetwork:
             if {transport.local[0], transport.remote[0]} == {one, other}:
                 transport.fail(ConnectionResetError("simulated cut"))
 
+    def silence(self, one: str, other: str) -> None:
+        """Drop all further data of the open connections between two hosts, and tell neither.
+
+        New connections work, as after a firewall has lost its connection table.
+        """
+        self.simulation.trace("silence", one, other)
+        for transport in self.transports:
+            if {transport.local[0], transport.remote[0]} == {one, other}:
+                transport.silent = True
+
     def set_down(self, host: str, down: bool) -> None:
         """Take a host offline, or bring it back online."""
         if down:
@@ -489,12 +540,12 @@ class SimulatedNetwork:
             if transport.process is process:
                 self.transports.pop(transport)
                 transport.lost = True
+                transport._discard_unsent()
                 if reset and not transport.silent:
                     peer = transport.peer
                     error = ConnectionResetError("reset by peer")
-                    self.at(
-                        self.loop.now_s + self.latency_s(), peer.tell, peer._connection_lost, error
-                    )
+                    at_s = self.loop.now_s + self.latency_s(transport._route)
+                    self.at(at_s, peer.tell, peer._connection_lost, error)
 
     # --- what the loop asks for ----------------------------------------------------------------
 
@@ -523,7 +574,7 @@ class SimulatedNetwork:
         """
         process = current_process.get()
         source = process.host if process is not None else "127.0.0.1"
-        await asyncio.sleep(self.latency_s() + self.latency_s())
+        await asyncio.sleep(self.latency_s((source, host)) + self.latency_s((host, source)))
         if (source, host) in self.no_route:
             raise OSError(113, "no route to host")
         for pause_s in _CONNECT_TRIES_S:
