@@ -44,7 +44,7 @@ _NOTES = {
     " administrative requests.",
     "ListOffsets": "Earliest, latest, by time, and the largest timestamp (KIP-734).",
     "OffsetCommit": "Offsets are shared with native consumers.",
-    "FindCoordinator": "For groups and transactions.",
+    "FindCoordinator": "For groups, transactions and share partitions.",
     "JoinGroup": "Any protocol type, with static membership (KIP-345). Membership survives a"
     " coordinator failover.",
     "InitProducerId": "Each start of a transactional producer raises its epoch, which fences its"
@@ -144,6 +144,8 @@ and assignments. Only these differences are allowed:
 - Some requests that Kafka refuses are served: OffsetCommit before version 9 from a KIP-848 member,
   a write without AddPartitionsToTxn in a producer's first transaction, and a change of both SCRAM
   mechanisms of a user at once.
+- A group's lock duration, and its consumers' session timeout and heartbeat interval, have the wider
+  ranges of the native settings. No broker setting narrows them.
 - A transaction leaves no marker in a partition that it added but did not write to.
 - In a transaction, a KIP-848 member can commit offsets only for partitions that it owns.
 - A KIP-848 member subscribes to at most 1,000 topics, a transaction has at most 1,000 partitions,
