@@ -103,3 +103,20 @@ def test_lost_locks_drop_unstarted_records_and_fail_started_ones(is_redelivered)
     with pytest.raises(AcknowledgeError) as raised:
         core.end_commit([])
     assert list(raised.value.failures) == [("jobs", 0, 0), ("jobs", 0, 1)]
+
+
+@pytest.mark.parametrize("cause", ["own pause", "slow response", "silence"])
+def test_only_silence_ends_a_connection(cause):
+    member = Member()
+    for now in (0, 0.1, 40, 80) if cause == "own pause" else range(34):
+        member.leader.reads += cause == "slow response"
+        member.core.plan(now)
+    assert (member.leader.error is not None) == (cause == "silence")
+
+
+def test_fetches_shrink_so_that_locks_outlast_their_transfer():
+    leader = Member().leader
+    leader.resize_fetches(4_000_000, took_s=40, limit_s=4)
+    assert leader.fetch_bytes_max == 400_000
+    leader.resize_fetches(400_000, took_s=0.1, limit_s=4)
+    assert leader.fetch_bytes_max == 800_000

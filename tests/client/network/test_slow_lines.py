@@ -37,8 +37,8 @@ def test_record_that_outlasts_every_timeout_travels_once(shell, line, far):
         async with clients.consumer(
             far, "t", start="earliest", request_timeout_ms=2000
         ) as consumer:
-            [record] = await maybe_await(consumer.poll(timeout=30))
-        assert record.value == VALUE
+            batches = clients.iterate(consumer.batches(2, until="end"))
+            assert [list(each.values) async for each in batches] == [[VALUE]]
 
     run_on(shell, scenario)
     assert max(line.carried.values()) < 1.1 * len(VALUE)

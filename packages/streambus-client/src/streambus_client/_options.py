@@ -63,7 +63,7 @@ class ClientOptions:
         addresses: bootstrap servers, in the order given.
         client_id: the client's name in the brokers' logs.
         connect_timeout_s: the time limit for opening a connection, handshake included.
-        request_timeout_s: the time limit for one request on a connection.
+        request_timeout_s: the longest silence during a request.
         backoff: the waits between attempts.
         metadata_age_s_max: metadata older than this is refreshed.
         random: the randomness for jitter, sticky partitions and the choice of a broker.

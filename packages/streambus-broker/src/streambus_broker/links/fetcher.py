@@ -22,7 +22,6 @@ from streambus_broker.partitions.compaction_marks import compact_to
 from streambus_broker.partitions.import_path import append_imported
 from streambus_broker.partitions.node import call_when_committed
 from streambus_protocol import (
-    BATCH_BYTES_MAX,
     ErrorCode,
     LinkFetchRequest,
     LinkFetchResponse,
@@ -217,11 +216,8 @@ class LinkFetcher:
         wait_ms = _WAIT_MS if len(ready) == len(eligible) else _SHORT_WAIT_MS
         requested_s = node.steady_s()
         request = LinkFetchRequest(wait_ms, self._bytes_max, positions, self._is_atomic)
-        # A batch cannot be split, so allow a second for each MiB that one may have.
-        largest = max(each.replica.stored.log.settings.max_message_bytes for each in ready)
-        timeout_s = max(_FETCH_TIMEOUT_S, min(largest, BATCH_BYTES_MAX) / MIB)
-        response = await client.ask(request, LinkFetchResponse, timeout_s, self._address)
-        # On a slow network a smaller response still arrives in time.
+        response = await client.ask(request, LinkFetchResponse, _FETCH_TIMEOUT_S, self._address)
+        # On a slow network, smaller responses let the partitions take turns.
         slow = node.steady_s() - requested_s > _FETCH_TIMEOUT_S / 4
         wanted_bytes = self._bytes_max // 2 if slow else self._bytes_max * 4
         self._bytes_max = max(_BYTES_MIN, min(wanted_bytes, _BYTES_MAX))

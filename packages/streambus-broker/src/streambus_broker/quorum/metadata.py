@@ -68,6 +68,8 @@ The limit allows for two queued syncs of 2 s each.
 SLOW_SYNC_S = 0.5
 SNAPSHOT_LOG_BYTES = 4 * 1024 * 1024
 _PROMOTE_TICKS = 100  # a broker that has just joined may not have answered the controller yet
+_MESSAGE_BYTES = 128 * 1024
+"""Heartbeats wait behind a message. At 5 Mbit/s this size takes less than an election timeout."""
 _CHANGE_TIMEOUT_S = 4.0
 """How long the controller waits for a change of voters; it fences no broker meanwhile."""
 _HANDSHAKE_TIMEOUT_S = 2.0
@@ -229,6 +231,8 @@ class MetadataQuorum:
             heartbeat_ticks=HEARTBEAT_TICKS,
             quorum_ticks=QUORUM_TICKS,
             storage_stall_ticks=STALL_TICKS,
+            append_bytes_max=_MESSAGE_BYTES,
+            snapshot_chunk_bytes=_MESSAGE_BYTES,
         )
         self._is_adding_voter = False  # another voter is about to be added
         self.before_add_voter: Callable[[], None] = lambda: None

@@ -18,11 +18,12 @@ from streambus_client._arguments import (
 from streambus_client._consumer.offsets import list_offsets
 from streambus_client._group.requests import request_coordinator
 from streambus_client._network.operations import (
-    Call,
     Operation,
-    Pause,
+    RetryDeadline,
     Session,
+    group_by_leader,
     leader,
+    leader_call,
     refresh_metadata,
     request_leader,
     request_one,
@@ -203,30 +204,28 @@ def query_coordinators(
     Raises:
         ClientError: a coordinator could not be reached before the deadline.
     """
-    responses = []
-    yield from refresh_metadata(
-        session, None, deadline
-    )  # requesting the topic by name would create it
-    requested: set[Address] = set()
-    for number in range(session.cluster.partition_count(COORDINATION_TOPIC) or 0):
-        where = TopicPartition(COORDINATION_TOPIC, number)
-        address = yield from leader(session, where, deadline)
-        if address in requested:
-            continue
-        requested.add(address)
-        backoff = session.backoff()
-        while True:
+    attempts = 0
+    with RetryDeadline(session, "the coordinators", deadline) as retry:
+        while True:  # a failover may move groups to a broker that has already responded
+            # Requesting the topic by name would create it.
+            yield from refresh_metadata(session, None, deadline)
+            numbers = range(session.cluster.partition_count(COORDINATION_TOPIC) or 0)
+            partitions = [TopicPartition(COORDINATION_TOPIC, number) for number in numbers]
+            responses = []
             try:
-                response = yield Call(address, request, session.options.request_timeout_s)
-                if response.error:
-                    raise error_for(response.error, str(address), response.detail or "")
-                break
+                for address, led in (
+                    yield from group_by_leader(session, partitions, deadline)
+                ).items():
+                    response = yield leader_call(session, address, led, request, attempts, deadline)
+                    if response.error:
+                        raise error_for(response.error, str(address), response.detail or "")
+                    responses.append(response)
+                return responses
             except ClientError as error:
-                if not error.retriable or session.clock() >= deadline:
+                if not error.retriable:
                     raise
-                yield Pause(backoff.next_wait_s())
-        responses.append(response)
-    return responses
+                attempts += 1
+                yield retry.pause(error)
 
 
 def describe_group(

@@ -73,7 +73,7 @@ def read_slice(
     fetch_partition = FetchPartition(*partition, offset, -1, bytes_max)
     request = FetchRequest(0, 0, bytes_max, (fetch_partition,), None, committed=True)
     response = yield from request_leader(
-        session, partition, request, _fetch_error_of, deadline, repeatable=True
+        session, partition, request, _fetch_error_of, deadline, repeatable=True, is_bulk=True
     )
     [found] = response.partitions
     next_offset = found.next_offset
@@ -166,7 +166,7 @@ def _send_import(
     )
     check = partial(_check_batches, batches)
     response = yield from request_leader(
-        session, partition, request, _error_of, deadline, on_failure=check
+        session, partition, request, _error_of, deadline, on_failure=check, is_bulk=True
     )
     return ImportPosition(
         response.topic_id, response.log_start_offset, response.next_offset, response.source_epoch

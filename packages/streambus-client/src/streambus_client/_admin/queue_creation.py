@@ -12,14 +12,19 @@ from operator import attrgetter
 from typing import TYPE_CHECKING, Any
 
 from streambus_client._admin.queue_definition import default_delay_ms_max
-from streambus_client._admin.queue_leaders import by_leader, fetch_statuses
+from streambus_client._admin.queue_leaders import fetch_statuses
 from streambus_client._admin.queues import fetch_queue
 from streambus_client._admin.reassignments import alter_group_settings
 from streambus_client._admin.topics import alter_topic, create_topic, topic_error_of
 from streambus_client._arguments import validate_bool
 from streambus_client._group.requests import request_coordinator
 from streambus_client._network.controller import request_controller
-from streambus_client._network.operations import RetryDeadline, partition_count, request_leader
+from streambus_client._network.operations import (
+    RetryDeadline,
+    group_by_leader,
+    partition_count,
+    request_leader,
+)
 from streambus_client._types import TopicPartition
 from streambus_client.errors import (
     BrokerError,
@@ -153,7 +158,9 @@ def _start(session: Session, queue: QueueDefinition, deadline: float) -> Operati
         session.cluster.prefer_controller()  # another broker may not know a new topic yet
         count = yield from partition_count(session, topic, deadline)
         partitions = (TopicPartition(topic, number) for number in range(count))
-        led = [each[0] for each in (yield from by_leader(session, partitions, deadline)).values()]
+        led = [
+            each[0] for each in (yield from group_by_leader(session, partitions, deadline)).values()
+        ]
         yield from _await_leaders(session, led, read_settings, _error_of, _group_view, deadline)
         if has_delays:
             read = DescribeTopicsRequest((topic,))

@@ -6,20 +6,15 @@ from typing import TYPE_CHECKING, Any
 
 from streambus_client._network.metadata import STALE_METADATA_CODES
 from streambus_client._network.operations import (
-    Call,
     RetryDeadline,
-    connect_timeout_s,
-    leader,
-    leader_check_for,
+    group_by_leader,
+    leader_call,
 )
 from streambus_client._types import TopicPartition
 from streambus_client.errors import ClientError, ProtocolViolationError, error_for
 from streambus_protocol import DescribeQueueRequest, QueuePartition
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
-
-    from streambus_client._addresses import Address
     from streambus_client._network.operations import Operation, Session
     from streambus_protocol import GroupDescription, QueuePartitionStatus, RedriveQueueRequest
 
@@ -54,15 +49,10 @@ def request_leaders(
     with RetryDeadline(session, f"queue {request.group!r}", deadline) as retry:
         while True:
             failed: dict[TopicPartition, ClientError] = {}
-            for address, led in (yield from by_leader(session, pending, deadline)).items():
+            for address, led in (yield from group_by_leader(session, pending, deadline)).items():
                 part = request._replace(partitions=tuple(map(QueuePartition._make, led)))
-                check = leader_check_for(session, address, led, attempts, repeatable=False)
-                left_s = max(deadline - session.clock(), 0.001)
+                call = leader_call(session, address, led, part, attempts, deadline)
                 try:
-                    call = Call(
-                        address, part, left_s, connect_s=connect_timeout_s(attempts),
-                        leader_check=check, total_s=left_s,
-                    )  # fmt: skip
                     responses.append((yield call))
                     failed |= _errors(led, responses[-1].partitions)
                 except ClientError as error:
@@ -75,16 +65,6 @@ def request_leaders(
                 session.cluster.mark_stale(where.topic)
             pending, attempts = list(failed), attempts + 1
             yield retry.pause(failed[pending[0]])
-
-
-def by_leader(
-    session: Session, partitions: Iterable[TopicPartition], deadline: float
-) -> Operation[dict[Address, list[TopicPartition]]]:
-    """Group partitions by their leader's address."""
-    found: dict[Address, list[TopicPartition]] = {}
-    for where in partitions:
-        found.setdefault((yield from leader(session, where, deadline)), []).append(where)
-    return found
 
 
 def _errors(

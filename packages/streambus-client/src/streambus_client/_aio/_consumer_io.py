@@ -291,6 +291,7 @@ class AsyncFetchingClient(AsyncPositionClient):
         for node, fetch in list(self._in_flight.items()):
             if not fetch.reply.done:
                 if not fetch.wait.has_expired(now, Transfer(fetch.connection.core.reads)):
+                    self._core.fetcher.partial_reads += fetch.wait.has_progressed
                     continue
                 late = RequestTimedOutError(f"{fetch.connection.name} did not respond to a fetch")
                 fetch.reply.end(None, late)

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from streambus_client._addresses import parse_addresses
 from streambus_client._aio._driver import AsyncClient
-from streambus_client._network.operations import Call, request_any
+from streambus_client._network.operations import OVERDUE_S, Call, request_any
 from streambus_client._options import ClientOptions
 from streambus_client._waits import WaitTracker
 
@@ -65,7 +65,7 @@ class AsyncLinkClient(AsyncClient):
         Args:
             request: an idempotent request.
             response: the type of the response.
-            timeout_s: how long to wait, in seconds.
+            timeout_s: how long to wait without progress, in seconds.
             address: the broker to send the request to, without retries; None tries the brokers in
                 turn.
 
@@ -76,7 +76,7 @@ class AsyncLinkClient(AsyncClient):
         try:
             if address is None:
                 reply, _ = await self._run(
-                    request_any(self._session, request, self._deadline(timeout_s))
+                    request_any(self._session, request, self._deadline(timeout_s), OVERDUE_S)
                 )
             else:
                 reply = await self._pool.call(Call(parse_addresses(address)[0], request, timeout_s))

@@ -48,7 +48,7 @@ class AsyncQueueConsumer(AsyncHandlingClient, KeyValueGeneric[K, V]):
         group: the queue's name. A missing queue is created, and starts at the earliest record.
         handler_timeout_ms: how long the lock of a started record is renewed. The record is then
             released, and its handler's outcome is ignored.
-        request_timeout_ms: the time limit for one request.
+        request_timeout_ms: the longest silence during a request.
         connect_timeout_ms: the time limit for opening one connection.
         retry_backoff_ms: the initial delay after a failed request, doubled after each failure.
         retry_backoff_ms_max: the maximum delay after a failed request.

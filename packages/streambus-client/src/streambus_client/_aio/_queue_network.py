@@ -165,7 +165,10 @@ class QueueNetwork:
             if (response := reply.response) is not None:
                 del channel.replies[exchange]
                 fetcher.on_response(exchange, response.error or response.message, now)
-        if (connection := channel.connection) is not None and connection.closed:
+        if (connection := channel.connection) is None:
+            return
+        leader.reads = connection.core.reads
+        if connection.closed:
             error = error or ConnectionLostError(connection.name, "it was closed")
             fetcher.on_disconnect(leader, error, now)
 

@@ -97,7 +97,7 @@ class Consumer(MemberShell, KeyValueGeneric[K, V]):
         fetch_bytes_max: the size limit of one fetch response; one batch always fits.
         partition_bytes_max: the size limit for one partition in a fetch response.
         prefetch_bytes_max: how many bytes to fetch ahead; 0 disables prefetching.
-        request_timeout_ms: the time limit for one request, in addition to ``fetch_wait_ms``.
+        request_timeout_ms: the longest silence during a request, beyond ``fetch_wait_ms``.
         connect_timeout_ms: the time limit for opening one connection.
         retry_backoff_ms: the initial retry delay, doubled after each failure.
         retry_backoff_ms_max: the maximum retry delay.

@@ -368,6 +368,7 @@ class FetchingClient(PositionClient):
             if not responses and fetch.wait.has_expired(now, Transfer(fetch.connection.core.reads)):
                 fetch.connection.close()
                 raise RequestTimedOutError(f"{fetch.connection.name} did not respond to a fetch")
+            fetcher.partial_reads += not responses and fetch.wait.has_progressed
         except ClientError as error:
             del self._in_flight[node]
             if isinstance(error, ConnectionLostError | RequestTimedOutError):

@@ -33,7 +33,8 @@ class Importer(Client):
     Args:
         brokers: ``"host:port,host:port"``, or a sequence of such strings; any brokers of the
             cluster.
-        request_timeout_ms: the time limit of one call, retries included.
+        request_timeout_ms: the time limit of one call, retries included. A transfer of batches
+            continues for as long as it makes progress.
         client_id: the client's name in the brokers' logs.
         random: the source of jitter; seed it for reproducible runs.
         security: for an encrypted cluster, such as ``Security.from_profile()``; None connects

@@ -205,7 +205,7 @@ class BoundedRead:
 
         Raises:
             TopicNotFoundError: a topic was re-created, so its end offsets no longer apply.
-            RequestTimedOutError: no position has moved within the timeout.
+            RequestTimedOutError: no position or response has advanced within the timeout.
         """
         for topic in filter(self._is_recreated, self.topic_ids):
             raise deleted_error(topic)
@@ -213,6 +213,7 @@ class BoundedRead:
         if not incomplete:
             return True
         now, offsets = self._core.session.clock(), list(map(self._offset, incomplete))
+        offsets.append(self._core.fetcher.partial_reads)
         if self._idle is None or self._idle[1] != offsets:
             self._idle = (now, offsets)
         elif self._timeout_s is not None and now - self._idle[0] >= self._timeout_s:

@@ -117,6 +117,7 @@ class Fetcher(FetchBuffer):
         self._node_backoffs: dict[int, Backoff] = {}
         self._failures: dict[str, TopicFailure] = {}
         self._replica_ttl_s = session.options.metadata_age_s_max
+        self.partial_reads = 0  # the I/O layer counts the progress of unfinished responses
         self._no_backoff = True  # nothing is backing off
         self.in_group = False  # then the coordinator reports missing topics and partitions
         self.truncated: list[TopicPartition] = []  # rewound after log truncation; for the group

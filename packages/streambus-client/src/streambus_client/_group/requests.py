@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+from functools import partial
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any
 
@@ -15,6 +16,7 @@ from streambus_client._network.operations import (
     Pause,
     Session,
     connect_timeout_s,
+    has_leader_changed,
     leader,
     request_leader,
 )
@@ -83,7 +85,7 @@ def send_heartbeat(session: Session, membership: Membership, failures: int) -> O
         grace_s = HEARTBEAT_GRACE_S * 2 ** min(failures, _DOUBLED_MAX)
         response = yield Call(
             address, request, holds_s + grace_s, connect_s=connect_timeout_s(failures),
-            holds_s=holds_s,
+            leader_check=partial(has_leader_changed, session, address, (where,)), holds_s=holds_s,
         )  # fmt: skip
     except PartitionLostError:
         membership.on_evicted(request, session.clock())

@@ -138,6 +138,11 @@ class ResponseWait:
         """When `has_expired` must be called next."""
         return min(self._silence.check_at, self.leader_checks.at, self.deadline)
 
+    @property
+    def has_progressed(self) -> bool:
+        """Whether the last call of `has_expired` found progress."""
+        return self._silence.has_progressed
+
     def has_expired(self, now: float, transfer: Transfer) -> bool:
         """Record the connection's progress, and return whether the request has timed out."""
         is_silent = self._silence.has_expired(now, transfer)
@@ -479,6 +484,7 @@ class _DeadConnectionCheck:
         now = self._session.clock()
         if now - self._checked_at >= _STALLED_S:  # bytes have moved, or this process was paused
             self._lost_at, self._has_responded = now + self._limit_s - _STALLED_S, False
+        self._checked_at = now
         if self._has_responded or (
             yield from has_leader_changed(self._session, self._address, self._partitions)
         ):
@@ -534,6 +540,30 @@ def leader(session: Session, where: TopicPartition, deadline: float) -> Operatio
             yield retry.pause(NotLeaderError(ErrorCode.LEADER_NOT_AVAILABLE, str(where)))
 
 
+def group_by_leader(
+    session: Session, partitions: Iterable[TopicPartition], deadline: float
+) -> Operation[dict[Address, list[TopicPartition]]]:
+    """Group partitions by their leader's address."""
+    found: dict[Address, list[TopicPartition]] = {}
+    for where in partitions:
+        found.setdefault((yield from leader(session, where, deadline)), []).append(where)
+    return found
+
+
+def leader_call(
+    session: Session,
+    address: Address,
+    partitions: Iterable[TopicPartition],
+    request: tuple[Any, ...],
+    failures: int,
+    deadline: float,
+) -> Call:
+    """Build one attempt, which waits for a slow leader but not for a replaced one."""
+    left_s = max(deadline - session.clock(), 0.001)
+    check = leader_check_for(session, address, partitions, failures, repeatable=False)
+    return Call(address, request, left_s, True, connect_timeout_s(failures), check, total_s=left_s)
+
+
 def request_leader(
     session: Session,
     where: TopicPartition,
@@ -545,6 +575,7 @@ def request_leader(
     answered: bool = True,
     repeatable: bool = False,
     on_failure: Callable[[], None] | None = None,
+    is_bulk: bool = False,
 ) -> Operation[Any]:
     """Send a request to a partition's leader, following leader changes until the deadline.
 
@@ -558,6 +589,7 @@ def request_leader(
         answered: False for a request without a response.
         repeatable: whether the request is idempotent: if so, the first attempts time out sooner.
         on_failure: called after each attempt that failed and may be repeated.
+        is_bulk: whether a transfer that makes progress continues past the deadline.
 
     Returns:
         The response, whose error code is 0.
@@ -579,11 +611,11 @@ def request_leader(
                 leader_check = leader_check_for(
                     session, address, (where,), attempts, repeatable=repeatable
                 )
-            timeout_s = min(timeout_s, left_s)
+            timeout_s, total_s = min(timeout_s, left_s), math.inf if is_bulk else left_s
             attempts += 1
             try:
                 response = yield Call(
-                    address, request, timeout_s, answered, connect_s, leader_check, total_s=left_s
+                    address, request, timeout_s, answered, connect_s, leader_check, total_s=total_s
                 )
                 code, detail = code_of(response)
                 if not code:

@@ -133,12 +133,14 @@ class QueueCore:
         ledger.log_failures()
         if self.closing:
             return due_at if self._plan_close(now) else None
+        window.follow(self.fetcher.round_trip_s())
         window.update(1 if run is None else run.options.workers)
         free, hold_s = self.polls.free_count(now), self.polls.hold_s
         if run is not None:
             due_at = min(due_at, self._supervise(run, now))
             free = None if run.stopping else run.free_count
             hold_s = 0 if run.stopping else HOLD_S + run.options.batch_wait_ms / 1000
+        hold_s += window.network_s if hold_s else 0
         if ledger.return_unstarted(lambda each: each.arrived_at + hold_s <= now):
             window.size = 0
         if now >= ledger.check_at:

@@ -2,6 +2,7 @@
 
 A locked record is unavailable to other members. So a consumer asks for the records that it can
 start now, plus a *window* of those that it will start within `HORIZON_S` at its measured speed.
+A distant broker extends that time to `_ROUND_TRIPS` round trips.
 The window starts empty, and grows by at most the number of finished records, like TCP's slow start.
 """
 
@@ -15,6 +16,9 @@ if TYPE_CHECKING:
     from streambus_client._queue.tasks import QueueTask
 
 HORIZON_S = 0.05
+_ROUND_TRIPS = 4
+"""A half-empty window is refilled, so two are the minimum. With four, a worker whose jobs are too
+long for any prefetching waits for less than a fifth of its time."""
 HOLD_S = 0.2
 """A fetched record that has not started after this time goes back to the queue."""
 WINDOW_MAX = 2_500
@@ -28,18 +32,23 @@ class Window:
         size: The current number.
         finished: The records that the program has processed since the last `update`.
         busy_s: The time that they took, summed over all workers.
+        network_s: The time that round trips add to `HORIZON_S` and `HOLD_S`.
     """
 
     def __init__(self) -> None:
         self.size = self.finished = 0
-        self.busy_s = self._record_s = 0.0
+        self.busy_s = self.network_s = self._record_s = 0.0
+
+    def follow(self, round_trip_s: float) -> None:
+        """Adapt to the round-trip time."""
+        self.network_s = max(_ROUND_TRIPS * round_trip_s - HORIZON_S, 0.0)
 
     def update(self, workers: int) -> None:
         """Apply the latest measurements."""
         if self.finished:
             weight = max(self.finished / (self.finished + self.size), 0.1)
             self._record_s += (self.busy_s / self.finished - self._record_s) * weight
-            startable = workers * HORIZON_S / max(self._record_s, 1e-9)
+            startable = workers * (HORIZON_S + self.network_s) / max(self._record_s, 1e-9)
             self.size = int(min(startable, self.size + self.finished, WINDOW_MAX))
             self.finished, self.busy_s = 0, 0.0
 
@@ -131,4 +140,5 @@ class Polls:
         """How many records the program could start now; None if it has stopped polling."""
         if self.waiting:
             return sum(self.waiting.values())
-        return self._unmet if now < self._returned_at + self.hold_s else None
+        hold_s = self.hold_s + self._window.network_s
+        return self._unmet if now < self._returned_at + hold_s else None

@@ -42,7 +42,7 @@ if TYPE_CHECKING:
     from streambus_protocol import QueueAcknowledgeResponse
 
 _WAIT_S = 0.5
-_FETCH_BYTES_MAX = 4 * 1024 * 1024
+_ROUND_TRIP_S_MAX = 0.6  # a satellite link
 _FETCH_RECORDS_MAX = 100_000
 _TEMPORARY_CODES = STALE_METADATA_CODES | {
     ErrorCode.UNKNOWN_GROUP, ErrorCode.STORAGE_FAILED, ErrorCode.STORAGE_FULL, ErrorCode.INTERNAL,
@@ -145,12 +145,17 @@ class QueueFetcher:
         """End the connections whose requests have timed out; return when to plan again."""
         timeout_s = self._session.options.request_timeout_s + _WAIT_S
         for leader in list(self.leaders.values()):
-            if now - leader.waiting_since() > timeout_s:
+            if leader.has_timed_out(timeout_s, now):
                 error = RequestTimedOutError(f"{leader.address} did not respond in time")
                 self.on_disconnect(leader, error, now)
         times = [at for at, _ in self._retries.values()]
         times += [each.fetch_at for each in self.leaders.values()]
         return min([now + _WAIT_S, *(at for at in times if at > now)])
+
+    def round_trip_s(self) -> float:
+        """The round-trip time to the most distant leader; 0 until it is measured."""
+        times = [min(each.round_trips_s) for each in self.leaders.values() if each.round_trips_s]
+        return min(max(times), _ROUND_TRIP_S_MAX) if times else 0.0
 
     def plan(self, wanted: int, now: float) -> None:
         """Open connections, and queue fetches for about ``wanted`` records."""
@@ -163,7 +168,8 @@ class QueueFetcher:
         share = min(math.ceil(wanted / max(len(backlogs), 1)), _FETCH_RECORDS_MAX)
         for fetch in filter(None, (each.fetch for each in backlogs)):
             assert isinstance(fetch.request, QueueFetchRequest)
-            wanted -= fetch.request.records_max if now < fetch.sent_at + HOLD_S else 0
+            is_on_time = now < fetch.sent_at + HOLD_S + self.round_trip_s()
+            wanted -= fetch.request.records_max if is_on_time else 0
         for leader in sorted(usable, key=attrgetter("started_at")):
             if (
                 wanted > 0
@@ -187,7 +193,7 @@ class QueueFetcher:
                 self._allow_suspects(leader)
             request = QueueFetchRequest(
                 self._membership.group, leader.member_id, tuple(partitions), count,
-                _FETCH_BYTES_MAX, int(wait_s * 1000), leader is self._suspects_from,
+                leader.fetch_bytes_max, int(wait_s * 1000), leader is self._suspects_from,
             )  # fmt: skip
             leader.fetch = leader.send(request, now)
         return bool(partitions)
@@ -208,9 +214,7 @@ class QueueFetcher:
         leader = exchange.leader
         if exchange not in leader.in_flight:
             return
-        del leader.in_flight[exchange]
-        if leader.fetch is exchange:
-            leader.fetch, leader.has_backlog = None, False
+        leader.on_response(exchange, now)
         if isinstance(response, ClientError):
             self._ledger.fail(exchange, response)
             leader.fetch_at = now + self.on_problem(leader.address, response, now)
@@ -229,6 +233,9 @@ class QueueFetcher:
     def _on_fetched(self, fetch: Exchange, response: QueueFetchResponse, now: float) -> None:
         assert isinstance(fetch.request, QueueFetchRequest)
         self._ledger.lock_s, self.attempts_max = response.lock_ms / 1000, response.attempts_max
+        if size_bytes := sum(len(part.batches) for part in response.partitions):
+            took_s = now - fetch.sent_at - fetch.request.wait_max_ms / 1000
+            fetch.leader.resize_fetches(size_bytes, took_s, self._ledger.lock_s / 8)
         if response.has_suspects:
             self._allow_suspects(fetch.leader)
         elif fetch.leader is self._suspects_from:

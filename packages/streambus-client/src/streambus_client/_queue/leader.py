@@ -10,7 +10,13 @@ from typing import TYPE_CHECKING
 
 from streambus_client._consumer.open_batch import OpenBatch
 from streambus_client._types import TopicPartition
-from streambus_protocol import Acknowledgement, decode_columns, iterate_batches
+from streambus_protocol import (
+    Acknowledgement,
+    SilenceTimer,
+    Transfer,
+    decode_columns,
+    iterate_batches,
+)
 from streambus_protocol.errors import BatchError
 
 if TYPE_CHECKING:
@@ -20,6 +26,9 @@ if TYPE_CHECKING:
     from streambus_client._types import Record
     from streambus_client.errors import ClientError
     from streambus_protocol import AcquiredPartition, QueueAcknowledgeRequest, QueueFetchRequest
+
+_FETCH_BYTES_MIN, _FETCH_BYTES_MAX = 16 * 1024, 4 * 1024 * 1024
+_ROUND_TRIP_SAMPLES = 16
 
 Outcome = tuple[int, int, str | None]
 """An acknowledgement's type, delay and reason."""
@@ -58,6 +67,10 @@ class Leader:
         fetch_at: The earliest time for the next fetch.
         has_backlog: Whether the last fetch returned records.
         started_at: When the program last started a record from this connection.
+        reads: `Transfer.reads` of the connection, which the I/O layer keeps current.
+        silence: The timeout of the requests in flight.
+        round_trips_s: The latest response times, without those of long polls.
+        fetch_bytes_max: The size limit of the next fetch.
     """
 
     address: Address
@@ -71,6 +84,10 @@ class Leader:
     fetch_at: float = -math.inf
     has_backlog: bool = False
     started_at: float = -math.inf
+    reads: int = 0
+    silence: SilenceTimer | None = None
+    round_trips_s: deque[float] = field(default_factory=lambda: deque(maxlen=_ROUND_TRIP_SAMPLES))
+    fetch_bytes_max: int = _FETCH_BYTES_MAX
 
     def send(
         self,
@@ -83,6 +100,31 @@ class Leader:
         self.in_flight[exchange] = None
         self.unsent.append(exchange)
         return exchange
+
+    def has_timed_out(self, timeout_s: float, now: float) -> bool:
+        """Whether the oldest request has made no progress for ``timeout_s``."""
+        if not self.in_flight:
+            return False
+        if self.silence is None:
+            self.silence = SilenceTimer(timeout_s, now, self.reads)
+        silence = self.silence
+        return now >= silence.check_at and silence.has_expired(now, Transfer(self.reads))
+
+    def on_response(self, exchange: Exchange, now: float) -> None:
+        """End a request, and measure its round trip."""
+        if exchange is next(iter(self.in_flight)):
+            self.silence = None
+        del self.in_flight[exchange]
+        took_s, samples = now - exchange.sent_at, self.round_trips_s
+        if exchange is not self.fetch or (samples and took_s < samples[-1]):
+            samples.append(took_s)
+        if exchange is self.fetch:
+            self.fetch, self.has_backlog = None, False
+
+    def resize_fetches(self, size_bytes: int, took_s: float, limit_s: float) -> None:
+        """Keep a response's transfer below ``limit_s``: its locks age on the way."""
+        wanted = size_bytes * limit_s / took_s if took_s > limit_s / 2 else 2 * self.fetch_bytes_max
+        self.fetch_bytes_max = int(min(max(wanted, _FETCH_BYTES_MIN), _FETCH_BYTES_MAX))
 
     def waiting_since(self) -> float:
         """The send time of the oldest request without a response; infinite without one."""

@@ -178,7 +178,13 @@ class ReplayWriter:
         timeout_ms = int(self._session.options.request_timeout_s * 1000)
         request = ProduceRequest(ACKS_ALL, timeout_ms, (ProducePartition(*where, batch),))
         yield from request_leader(
-            self._session, where, request, _produce_error, self.deadline(), repeatable=True
+            self._session,
+            where,
+            request,
+            _produce_error,
+            self.deadline(),
+            repeatable=True,
+            is_bulk=True,
         )
 
     def commit_progress(self, claim: Claim) -> Operation[None]:

@@ -15,7 +15,7 @@ from collections import deque
 from typing import TYPE_CHECKING, Any
 
 from streambus_migrate.errors import SourceLoginError, SourceLostError, SourceTooOldError
-from streambus_protocol import kafka
+from streambus_protocol import SilenceTimer, Transfer, kafka, unacknowledged_bytes
 from streambus_protocol.kafka.messages.api_versions import ApiVersionsRequest
 from streambus_protocol.kafka.messages.sasl_authenticate import SaslAuthenticateRequest
 from streambus_protocol.kafka.messages.sasl_handshake import SaslHandshakeRequest
@@ -40,7 +40,7 @@ class _FrameProtocol(asyncio.BufferedProtocol):
     def __init__(self) -> None:
         self.waiting: deque[asyncio.Future[bytearray]] = deque()
         self.lost: str | None = None
-        self.received_s = 0.0  # when the last bytes arrived
+        self.reads = 0
         self._buffer = bytearray(4)
         self._filled = 0
         self._is_length = True
@@ -57,7 +57,7 @@ class _FrameProtocol(asyncio.BufferedProtocol):
 
     def buffer_updated(self, nbytes: int) -> None:
         """Process received bytes."""
-        self.received_s = time.monotonic()
+        self.reads += 1
         self._filled += nbytes
         if self._filled < len(self._buffer):
             return
@@ -104,7 +104,7 @@ class KafkaConnection:
         self._transport = transport
         self._frames = frames
         self._versions: dict[int, int] = {}
-        self._correlation_id = 0
+        self._correlation_id = self._written_bytes = 0
         self._throttled_until_s = 0.0
 
     @classmethod
@@ -178,9 +178,9 @@ class KafkaConnection:
         self._correlation_id += 1
         future: asyncio.Future[bytearray] = asyncio.get_running_loop().create_future()
         self._frames.waiting.append(future)
-        self._transport.write(
-            kafka.encode_request(request, version, self._correlation_id, CLIENT_ID)
-        )
+        encoded = kafka.encode_request(request, version, self._correlation_id, CLIENT_ID)
+        self._written_bytes += len(encoded)
+        self._transport.write(encoded)
         try:
             frame = await self._receive(future, timeout_s)
         except (ConnectionError, TimeoutError) as error:
@@ -199,23 +199,25 @@ class KafkaConnection:
 
     async def _receive(self, future: asyncio.Future[bytearray], timeout_s: float) -> bytearray:
         """Wait for a response; raise TimeoutError after ``timeout_s`` of unexplained silence."""
-        sent_s, unsent = time.monotonic(), self._unsent_bytes()
+        silence = SilenceTimer(timeout_s, time.monotonic(), self._frames.reads)
         try:
-            while not future.done():
-                before, unsent = unsent, self._unsent_bytes()
-                if unsent < before:
-                    sent_s = time.monotonic()
-                active_s = max(sent_s, self._frames.received_s, self._throttled_until_s)
-                left_s = active_s + timeout_s - time.monotonic()
-                if left_s <= 0:
+            while not (await asyncio.wait((future,), timeout=silence.check_at - time.monotonic()))[
+                0
+            ]:
+                if self.throttle_s:
+                    silence = SilenceTimer(timeout_s, self._throttled_until_s, self._frames.reads)
+                elif silence.has_expired(time.monotonic(), self._transfer()):
                     raise TimeoutError
-                await asyncio.wait((future,), timeout=left_s)
             return future.result()
         finally:
             future.cancel()
 
-    def _unsent_bytes(self) -> int:
-        return self._transport.get_write_buffer_size() if self.is_open else 0
+    def _transfer(self) -> Transfer:
+        if not self.is_open:
+            return Transfer(self._frames.reads)
+        queued_bytes = unacknowledged_bytes(self._transport.get_extra_info("socket"))
+        queued_bytes += self._transport.get_write_buffer_size()
+        return Transfer(self._frames.reads, self._written_bytes, queued_bytes)
 
     async def _negotiate_versions(self) -> None:
         """Find the newest version of each API that both this client and the broker support."""

@@ -64,6 +64,7 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("streambus_raft.transport")
 
+_SEND_BYTES = 128 * 1024  # each part of a long message has its own timeout
 _RECEIVE_BYTES = 256 * 1024
 _HEADER_BYTES_MAX = 160
 """The most that a frame adds to one entry, apart from the cluster's name."""
@@ -390,8 +391,10 @@ class TcpTransport:
                         continue
                     frames.append(frame)
                     size += len(frame)
-                with anyio.fail_after(self.options.send_seconds_max):
-                    await stream.send(frames[0] if len(frames) == 1 else b"".join(frames))
+                data = b"".join(frames)
+                for start in range(0, size, _SEND_BYTES):
+                    with anyio.fail_after(self.options.send_seconds_max):
+                        await stream.send(data[start : start + _SEND_BYTES])
                 metrics.messages_sent += len(frames)
                 metrics.bytes_sent += size
 
