@@ -6,7 +6,7 @@ import io
 import random
 import subprocess
 import sys
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 
 import pytest
 
@@ -24,6 +24,7 @@ from tests.broker.raw import RawClient
 from tests.broker.secured import Certificates
 from tests.support import classic_groups
 from tests.support.kafka_client import KafkaClient
+from tests.support.ports import free_ports
 from tests.support.waiting import wait_until
 
 PASSWORD = "only-for-this-test"
@@ -127,6 +128,22 @@ def test_classic_members_expire_after_a_restart_although_no_kafka_client_returns
         coordinators = broker.broker.coordinators
         wait_until(lambda: any(group.classic for group in coordinators.groups()))
         wait_until(lambda: not any(group.classic for group in coordinators.groups()))
+
+
+def test_a_broker_without_a_quorum_never_lists_no_brokers():
+    own, other = (f"127.0.0.1:{port}" for port in free_ports(2))
+    settings = {"voters": f"1@{own},2@{other}"}
+    with EmbeddedBroker(listen=own, **settings):
+        with KafkaClient(own) as client, pytest.raises(ConnectionError):
+            addresses(client)
+        with EmbeddedBroker(listen=other, node_id=2, **settings):
+
+            def is_answered():
+                with KafkaClient(other) as client, suppress(ConnectionError):
+                    assert addresses(client)
+                    return True
+
+            wait_until(is_answered)
 
 
 def test_a_secured_port_requires_tls_a_login_and_permissions(tmp_path):

@@ -297,7 +297,9 @@ class KafkaConnection(Connection):
     def _await_registration(self) -> None:
         """Delay the first request while a starting broker's metadata is incomplete, as in Kafka."""
         is_late = self.server.tick - self.opened_tick >= _REGISTRATION_TICKS_MAX
-        if self._node.is_caught_up or is_late or self.transport.is_closing():
+        if is_late and not self._node.state.live_brokers:  # librdkafka would not ask again
+            self.server.close_with_reason(self, "starting", "no broker has registered yet")
+        elif self._node.is_caught_up or is_late or self.transport.is_closing():
             self.release_requests()
         else:
             self.server.loop.call_later(_REGISTRATION_POLL_S, self._await_registration)
