@@ -26,6 +26,7 @@ from itertools import groupby
 from typing import TYPE_CHECKING
 
 from streambus_broker.config.features import Feature
+from streambus_broker.config.listeners import DEFAULT, KAFKA
 from streambus_broker.controller.common_time import ClusterClock
 from streambus_broker.controller.election import min_in_sync_of
 from streambus_broker.controller.lease import NEVER_S
@@ -234,6 +235,9 @@ class Node:
             return None
         if self.listeners and broker_id == self.config.node_id:  # possibly not yet registered
             record = record._replace(listeners=self.listeners)
+        is_unpublished = self.state.cluster.level < Feature.LISTENERS.level
+        if is_kafka and is_unpublished and listener == DEFAULT and broker_id != self.config.node_id:
+            listener = KAFKA  # its registration cannot say yet whether it shares its main port
         return record.address(listener, is_kafka=is_kafka)
 
     @property
