@@ -3,19 +3,22 @@
 from __future__ import annotations
 
 from collections import Counter
+from itertools import product
 
 from hypothesis import given
 from hypothesis import strategies as st
 
 from streambus_broker.controller.balancer import PartitionKey, rebalance
-from streambus_broker.controller.placement import Load
 from streambus_broker.partitions.rate import WINDOW_S, Rate
+from streambus_protocol import FailureDomains
+from tests.support.layouts import LAYOUTS, crowding, least_crowding, sites
 
 Assignments = dict[PartitionKey, tuple[int, ...]]
 
 
-def loads(brokers: int, racks: int = 0) -> list[Load]:
-    return [Load(each, f"r{each % racks}" if racks else None) for each in range(1, brokers + 1)]
+def loads(brokers: int, racks: int = 0):
+    ids = range(1, brokers + 1)
+    return FailureDomains((e, f"r{e % racks}" if racks else None, None) for e in ids), ids
 
 
 def assigned(*replicas: tuple[int, ...]) -> Assignments:
@@ -31,13 +34,13 @@ def led(assignments: Assignments) -> Counter[int]:
 
 
 def test_balanced_cluster_is_unchanged() -> None:
-    assert rebalance(loads(3), assigned((1, 2, 3), (2, 3, 1), (3, 1, 2))) == {}
-    assert rebalance(loads(3), {}) == {}
+    assert rebalance(*loads(3), assigned((1, 2, 3), (2, 3, 1), (3, 1, 2))) == {}
+    assert rebalance(*loads(3), {}) == {}
 
 
 def test_a_new_broker_gets_followers_before_leaders() -> None:
     before = assigned((1, 2), (2, 1), (1, 2))
-    planned = rebalance(loads(3), before)
+    planned = rebalance(*loads(3), before)
     after = {**before, **planned}
     assert sorted(held(after).values()) == [2, 2, 2]
     moved = [set(after[where]) - set(before[where]) for where in planned]
@@ -48,7 +51,7 @@ def test_a_new_broker_gets_followers_before_leaders() -> None:
 def test_leadership_alone_is_handed_on_along_a_chain() -> None:
     # 1 leads two, 3 none, and only 2 shares a partition with both.
     before = assigned((1, 2), (1, 2), (2, 3))
-    planned = rebalance(loads(3), before, leaders_only=True)
+    planned = rebalance(*loads(3), before, leaders_only=True)
     after = {**before, **planned}
     assert {where: set(each) for where, each in after.items()} == {
         where: set(each) for where, each in before.items()
@@ -58,15 +61,15 @@ def test_leadership_alone_is_handed_on_along_a_chain() -> None:
 
 def test_excluded_brokers_keep_their_replicas() -> None:
     before = assigned((9, 1), (9, 1), (9, 1), (9, 1))
-    after = {**before, **rebalance(loads(2), before)}
+    after = {**before, **rebalance(*loads(2), before)}
     assert held(after) == {9: 4, 1: 2, 2: 2}
     assert led(after)[9] == 4  # only an operator moves it off a broker in maintenance
 
 
 def test_racks_are_kept() -> None:
-    racks = [Load(1, "a"), Load(2, "b"), Load(3, "b")]
+    racks = FailureDomains(sites("a b b"))
     before = assigned((1, 2), (1, 2), (1, 2), (1, 2))
-    after = {**before, **rebalance(racks, before)}
+    after = {**before, **rebalance(racks, (1, 2, 3), before)}
     assert all(1 in replicas for replicas in after.values())  # else both were on rack b
     assert held(after) == {1: 4, 2: 2, 3: 2}
 
@@ -79,8 +82,8 @@ def test_any_placement_is_balanced_without_loss(
     brokers: int, racks: int, replicas: list[list[int]]
 ) -> None:
     before = assigned(*(tuple(each) for each in replicas))
-    sites = {load.broker_id: load.site for load in loads(brokers, racks)}
-    after = {**before, **rebalance(loads(brokers, racks), before)}
+    sites = loads(brokers, racks)[0].racks
+    after = {**before, **rebalance(*loads(brokers, racks), before)}
     assert after.keys() == before.keys()
     for where, now in after.items():
         assert len(set(now)) == len(now) == len(before[where])
@@ -91,7 +94,28 @@ def test_any_placement_is_balanced_without_loss(
         factor_one = all(len(each) < brokers for each in replicas)
         if factor_one:
             assert max(counts) - min(counts) <= 1
-    assert rebalance(loads(brokers, racks), after) == {}
+    assert rebalance(*loads(brokers, racks), after) == {}
+
+
+@given(LAYOUTS, st.randoms(use_true_random=False))
+def test_every_partition_ends_up_spread_and_no_allowed_move_is_left(layout, random):
+    domains, ids = FailureDomains(sites(layout)), range(1, len(sites(layout)) + 1)
+    before = assigned(*(tuple(random.sample(ids, random.choice(ids[:4]))) for _ in range(12)))
+    after = before | rebalance(domains, ids, before)
+    counts = held(after)
+    for where, now in after.items():
+        assert len(set(now)) == len(before[where])
+        assert crowding(layout, now) == least_crowding(layout, len(now))
+        for source, target in product(now, set(ids) - set(now)):
+            if counts[source] - counts[target] > 1:
+                assert crowding(layout, {*now, target} - {source}) > crowding(layout, now)
+    assert rebalance(domains, ids, after) == {}
+
+
+def test_the_rack_of_a_dead_replica_still_counts():
+    before = assigned(*[(1, 2, 3)] * 6)
+    after = before | rebalance(FailureDomains(sites("a b c c")), (1, 2, 4), before)
+    assert held(after) == {1: 6, 2: 6, 3: 6}
 
 
 # --- the rate of a copy --------------------------------------------------------------------------

@@ -18,6 +18,7 @@ from streambus_protocol._batches import (
 )
 from streambus_protocol._compat import BrokerHeartbeatRequest, BrokerHeartbeatResponse
 from streambus_protocol._error_code import ErrorCode
+from streambus_protocol._failure_domains import FailureDomains
 from streambus_protocol._messages.admin import (
     AclBinding,
     AlterAclsRequest,
@@ -498,6 +499,7 @@ __all__ = [
     "EpochStart",
     "ErrorCode",
     "ErrorResponse",
+    "FailureDomains",
     "FetchPartition",
     "FetchRequest",
     "FetchResponse",

@@ -53,6 +53,7 @@ class Feature(Enum):
 
     LISTENERS = 7, "named listeners, each with its advertised address"
     SHORT_SALTS = 7, "SCRAM credentials with a salt of fewer than 8 bytes"
+    FAILURE_DOMAINS = 7, "host ids; voters and all replica changes are spread over hosts and racks"
 
     def __init__(self, level: int, description: str) -> None:
         self.level = level

@@ -18,7 +18,6 @@ from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from streambus_broker.config.features import Feature
-from streambus_broker.controller import placement
 from streambus_broker.controller.acls import Acls
 from streambus_broker.controller.records import BackupRecord, PartitionRecord, TopicRecord
 from streambus_broker.controller.scoped_settings import ScopedSettings
@@ -29,6 +28,7 @@ from streambus_protocol import COORDINATION_PARTITIONS, COORDINATION_TOPIC, Erro
 
 if TYPE_CHECKING:
     from streambus_broker.controller import commands as c
+    from streambus_broker.controller.placement import Placer
     from streambus_broker.controller.state import ClusterState
 
 EPOCH_MARGIN = 100_000
@@ -199,11 +199,11 @@ def restore(state: ClusterState, command: c.Restore) -> MetadataDelta:
             f"the saved cluster was at level {saved.cluster.level}, this one is at"
             f" {state.cluster.level}: install the newer release on every broker first",
         )
-    loads = [each for each in state.broker_loads() if each.able]
-    if not loads:
+    placer = state.placer(state.eligible_brokers)
+    if not placer.brokers:
         raise RefusedError(ErrorCode.NOT_ENOUGH_REPLICAS, "no broker is available for partitions")
     epoch = restored_epoch(saved)
-    topics = tuple(_place_restored_topic(topic, epoch, loads) for topic in saved.topics.values())
+    topics = tuple(_place_restored_topic(topic, epoch, placer) for topic in saved.topics.values())
     # All other saved state is restored too, including fields that later releases add.
     saved.topics = {topic.name: topic for topic in topics}
     next_id = saved.cluster.next_partition_id
@@ -275,14 +275,10 @@ def _is_in_progress(state: ClusterState, saved: ClusterState) -> bool:
     return bool(saved.topics)
 
 
-def _place_restored_topic(
-    topic: TopicRecord, epoch: int, loads: list[placement.Load]
-) -> TopicRecord:
+def _place_restored_topic(topic: TopicRecord, epoch: int, placer: Placer) -> TopicRecord:
     """Place a saved topic on the brokers of this cluster."""
-    factor = min(topic.replication_factor, len(loads))
-    assignments = placement.place_partitions(
-        len(topic.partitions), factor, loads, topic.partitions[0].partition_id
-    )
+    factor = min(topic.replication_factor, placer.factor_max)
+    assignments = placer.place(len(topic.partitions), factor, topic.partitions[0].partition_id)
     overrides = {**topic.overrides, "importing": True}
     if int(overrides.get("min_insync_replicas", -1)) > factor:
         del overrides["min_insync_replicas"]  # the topic would not be writable here

@@ -1,30 +1,36 @@
-"""Spreading replicas and leaders evenly over the brokers, with as few moves as possible. Pure.
+"""Spreading replicas and leaders evenly over the brokers, with few moves. Pure.
 
-Replica counts are balanced first. While one broker hosts at least two more replicas than another,
-one replica moves between them. Followers move before preferred leaders. Replicas of a partition
-that are on different racks stay on different racks.
+1. Replicas that break the rule of `FailureDomains` move to other hosts and racks.
+2. While one broker hosts at least two more replicas than another, one replica moves between them,
+   unless more replicas would then share a host or a rack. Followers move before preferred leaders.
+3. Preferred leaders are balanced by reordering replica lists, which copies no data. If the
+   overloaded and the underloaded broker share no suitable partition, leaderships are shifted
+   through intermediate brokers.
 
-Preferred leaders are balanced next, by reordering replica lists, which copies no data. If the
-overloaded and the underloaded broker share no suitable partition, leaderships are shifted through
-intermediate brokers.
+Sets of partitions are integers with one bit per partition. So finding a partition that may move
+between two brokers takes a few bitwise operations instead of a scan.
 """
 
 from __future__ import annotations
 
-from collections import deque
+from collections import defaultdict
+from itertools import zip_longest
 from typing import TYPE_CHECKING
 
-if TYPE_CHECKING:
-    from collections.abc import Mapping
+from streambus_broker.controller.placement import Placer
 
-    from streambus_broker.controller.placement import Load
+if TYPE_CHECKING:
+    from collections.abc import Collection, Mapping
+
+    from streambus_protocol import FailureDomains
 
 PartitionKey = tuple[str, int]
 """A topic name and a partition number."""
 
 
 def rebalance(
-    loads: list[Load],
+    domains: FailureDomains,
+    brokers: Collection[int],
     assignments: Mapping[PartitionKey, tuple[int, ...]],
     *,
     leaders_only: bool = False,
@@ -32,86 +38,144 @@ def rebalance(
     """The partitions whose replicas, or the order of their replicas, should change.
 
     Args:
-        loads: The load of each broker to balance. Other brokers keep their replicas.
+        domains: The failure domains of all brokers.
+        brokers: The brokers to balance. Other brokers keep their replicas.
         assignments: The replicas of each partition, the preferred leader first.
         leaders_only: Change only preferred leaders, without moving replicas.
     """
-    planned = dict(assignments)
-    racks = {load.broker_id: load.site for load in loads}
+    rows = list(assignments.values())
     if not leaders_only:
-        while _move_replica(planned, racks):
-            pass
-    while _move_leadership(planned, racks):
+        placer = Placer(domains, brokers, brokers, rows)
+        rows = [placer.spread(each, each[0]) for each in rows]
+    plan = _Plan(domains, brokers, rows)
+    while not leaders_only and plan.balance_replicas():
         pass
-    return {partition: now for partition, now in planned.items() if now != assignments[partition]}
+    plan.balance_leaders()
+    planned = zip(assignments, map(tuple, plan.rows), strict=True)
+    return {partition: now for partition, now in planned if now != assignments[partition]}
 
 
-def _move_replica(
-    planned: dict[PartitionKey, tuple[int, ...]], racks: Mapping[int, str | int]
-) -> bool:
-    """Move one replica to a broker with fewer replicas, if the move improves the balance."""
-    counts = dict.fromkeys(racks, 0)
-    for replicas in planned.values():
-        for each in replicas:
-            if each in counts:
-                counts[each] += 1
-    ordered = sorted(racks, key=lambda each: (counts[each], each))
-    for source in reversed(ordered):
-        held = sorted(
-            (partition for partition, replicas in planned.items() if source in replicas),
-            key=lambda partition: (planned[partition][0] == source, partition),
-        )
-        for target in ordered:
+class _Occupancy:
+    """The partitions in one failure domain: set n has those with more than n replicas there."""
+
+    def __init__(self) -> None:
+        self._sets: list[int] = []
+
+    def add(self, partitions: int) -> None:
+        for index, present in enumerate(self._sets):
+            self._sets[index] |= partitions
+            partitions &= present
+        if partitions:
+            self._sets.append(partitions)
+
+    def remove(self, partition: int) -> None:
+        last = max(index for index, present in enumerate(self._sets) if present & partition)
+        self._sets[last] ^= partition
+
+    def exceeding(self, other: _Occupancy) -> int:
+        """The partitions that have more replicas in this domain than in the other one."""
+        found = 0
+        for here, there in zip_longest(self._sets, other._sets, fillvalue=0):
+            found |= here ^ (here & there)
+        return found
+
+
+class _Plan:
+    """The planned replica lists, indexed by broker and by failure domain."""
+
+    def __init__(
+        self, domains: FailureDomains, brokers: Collection[int], rows: list[tuple[int, ...]]
+    ) -> None:
+        self.rows = [list(each) for each in rows]
+        self._brokers = sorted(brokers)
+        self._held = defaultdict(int, dict.fromkeys(brokers, 0))
+        self._led: dict[int, int] = defaultdict(int)
+        for index, replicas in enumerate(rows):
+            self._led[replicas[0]] |= (partition := 1 << index)
+            for each in replicas:
+                self._held[each] |= partition
+        self._domains: dict[int, list[_Occupancy]] = defaultdict(list)
+        for level in (domains.hosts, domains.racks):
+            occupancy: dict[frozenset[int], _Occupancy] = defaultdict(_Occupancy)
+            for each, held in self._held.items():
+                occupancy[level[each]].add(held)
+                self._domains[each].append(occupancy[level[each]])
+
+    def balance_replicas(self) -> bool:
+        """Move replicas until each pair of brokers was even or blocked; return whether any did."""
+        counts = {each: self._held[each].bit_count() for each in self._brokers}
+        targets = {each: list(self._brokers) for each in self._brokers}
+        has_moved = False
+        while targets:
+            source = max(reversed(targets), key=counts.__getitem__)
+            target = min(targets[source], key=counts.__getitem__)
             if counts[source] - counts[target] < 2:
-                break
-            for partition in held:
-                replicas = planned[partition]
-                if target not in replicas and _keeps_racks(replicas, source, target, racks):
-                    planned[partition] = tuple(
-                        target if each == source else each for each in replicas
-                    )
-                    return True
-    return False
+                del targets[source]
+            elif self._move_replica(source, target):
+                counts[source] -= 1
+                counts[target] += 1
+                has_moved = True
+            else:
+                targets[source].remove(target)
+        return has_moved
 
+    def _move_replica(self, source: int, target: int) -> bool:
+        pairs = zip(self._domains[source], self._domains[target], strict=True)
+        crossed = [(old, new) for old, new in pairs if old is not new]
+        movable = self._held[source] & ~self._held[target]
+        for old, new in crossed:
+            movable &= old.exceeding(new)
+        if not movable:
+            return False
+        partition, replicas = self._first(movable & ~self._led[source] or movable)
+        for sets in (self._held, self._led) if replicas[0] == source else (self._held,):
+            sets[source] ^= partition
+            sets[target] ^= partition
+        for old, new in crossed:
+            old.remove(partition)
+            new.add(partition)
+        replicas[replicas.index(source)] = target
+        return True
 
-def _keeps_racks(
-    replicas: tuple[int, ...], removed: int, added: int, racks: Mapping[int, str | int]
-) -> bool:
-    before = {racks.get(each, each) for each in replicas}
-    after = {racks.get(added if each == removed else each, each) for each in replicas}
-    return len(after) >= len(before)
+    def balance_leaders(self) -> None:
+        """Shift preferred leaderships from brokers with too many to brokers with too few."""
+        counts = {each: self._led[each].bit_count() for each in self._brokers}
+        while counts:
+            source = max(counts, key=counts.__getitem__)
+            target, previous = self._find_chain(source, counts)
+            if target is None:  # these brokers are even, and can pass leaderships to no others
+                counts = {each: count for each, count in counts.items() if each not in previous}
+                continue
+            counts[source] -= 1
+            counts[target] += 1
+            while target != source:
+                leader = previous[target]
+                partition, replicas = self._first(self._led[leader] & self._held[target])
+                replicas[replicas.index(target)] = leader
+                replicas[0] = target
+                self._led[leader] ^= partition
+                self._led[target] ^= partition
+                target = leader
 
+    def _find_chain(self, source: int, counts: dict[int, int]) -> tuple[int | None, dict[int, int]]:
+        """Search breadth first for a broker that leads at least two fewer partitions.
 
-def _move_leadership(
-    planned: dict[PartitionKey, tuple[int, ...]], racks: Mapping[int, str | int]
-) -> bool:
-    """Shift one preferred leadership from a broker with too many to a broker with too few.
+        Returns:
+            That broker or None, and the predecessor of each broker that was reached.
+        """
+        ordered = sorted(counts, key=counts.__getitem__)
+        previous, queue = {source: source}, [source]
+        for leader in queue:
+            led = self._led[leader]
+            for each in ordered:
+                if each not in previous and led & self._held[each]:
+                    previous[each] = leader
+                    if counts[source] - counts[each] >= 2:
+                        return each, previous
+                    queue.append(each)
+        return None, previous
 
-    If necessary, leaderships are passed along the shortest chain of brokers that share partitions.
-    """
-    counts = dict.fromkeys(racks, 0)
-    led: dict[int, list[PartitionKey]] = {each: [] for each in racks}
-    for partition, replicas in planned.items():
-        if replicas[0] in counts:
-            counts[replicas[0]] += 1
-            led[replicas[0]].append(partition)
-    for source in sorted(racks, key=lambda each: (-counts[each], each)):
-        reached_via: dict[int, PartitionKey] = {}
-        seen, queue = {source}, deque([source])
-        while queue:
-            broker = queue.popleft()
-            if counts[source] - counts[broker] >= 2:
-                while broker != source:
-                    partition = reached_via[broker]
-                    leader, *rest = planned[partition]
-                    rest[rest.index(broker)] = leader
-                    planned[partition] = (broker, *rest)
-                    broker = leader
-                return True
-            for partition in led[broker]:
-                for each in planned[partition][1:]:
-                    if each in racks and each not in seen:
-                        seen.add(each)
-                        reached_via[each] = partition
-                        queue.append(each)
-    return False
+    def _first(self, partitions: int) -> tuple[int, list[int]]:
+        """The bit and the replica list of the first partition of a set."""
+        partition = partitions & -partitions
+        return partition, self.rows[partition.bit_length() - 1]

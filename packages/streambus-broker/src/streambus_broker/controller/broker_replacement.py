@@ -2,8 +2,8 @@
 
 A replacement moves every replica of the old broker to the new one. The new broker takes the old
 broker's position in each replica list, so preferred leadership moves too. If the new broker already
-hosts the partition, the replica moves to a third broker. No new replicas are placed on the old
-broker.
+hosts the partition, or a third broker spreads it better over hosts and racks, the replica moves to
+a third broker. No new replicas are placed on the old broker.
 
 Once the old broker hosts no replicas, the controller transfers its voter role to the new broker and
 removes the old broker (see `votes`). Until then an operator can cancel the replacement, which
@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from streambus_broker.controller import election, placement, reassignment
+from streambus_broker.controller import election, reassignment
 from streambus_broker.controller.brokers import NO_BROKER
 from streambus_broker.controller.state import MetadataDelta, with_partitions
 from streambus_broker.errors import RefusedError
@@ -41,8 +41,8 @@ def plan(state: ClusterState, old_id: int, new_id: int) -> list[Move]:
     """Choose a target for every replica of a broker.
 
     Raises:
-        RefusedError: Either broker is unknown, the new broker cannot accept replicas, or it already
-            holds a partition and no third broker is available.
+        RefusedError: Either broker is unknown, the new broker cannot accept replicas, or a
+            replica could only move to a host that already holds its partition.
     """
     old, new = state.broker(old_id), state.broker(new_id)
     if old_id == new_id:
@@ -58,24 +58,23 @@ def plan(state: ClusterState, old_id: int, new_id: int) -> list[Move]:
         )
     if any(each.replaced_by == old_id for each in state.brokers.values()):
         raise _invalid_request(f"broker {old_id} is replacing another broker; cancel that first")
-    loads = [each for each in state.broker_loads() if each.able and each.broker_id != old_id]
+    placer = state.placer(state.eligible_brokers - {old_id})
+    host_count = placer.domains.host_count
     moves = []
     for name, number, record in hosted_partitions(state, old_id):
         current = reassignment.target_replicas(record)
         if old_id not in current:
             continue  # the replica is already being removed
-        if new_id not in current:
-            target = tuple(new_id if each == old_id else each for each in current)
-        else:
-            rest = tuple(each for each in current if each != old_id)
-            if not any(each.broker_id not in rest for each in loads):
-                raise _invalid_request(
-                    f"broker {new_id} holds {name}[{number}] already, and there is no other broker"
-                    f" that could take it over from {old_id}; add one, or lower the replication"
-                    " factor"
-                )
-            (fresh,) = set(placement.add_replicas(rest, len(current), loads)) - set(rest)
-            target = tuple(fresh if each == old_id else each for each in current)
+        rest = tuple(each for each in current if each != old_id)
+        fresh = placer.substitute(rest, new_id)
+        if fresh is None or host_count((*rest, fresh)) < host_count(current):
+            holder, unit = ("", "broker") if fresh is None else ("the host of ", "host")
+            raise _invalid_request(
+                f"{holder}broker {new_id} holds {name}[{number}] already, and there is no other"
+                f" {unit} that could take it over from {old_id}; add one, or lower the replication"
+                " factor"
+            )
+        target = tuple(fresh if each == old_id else each for each in current)
         moves.append(Move(name, number, record, target))
     return moves
 

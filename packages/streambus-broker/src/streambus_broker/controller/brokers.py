@@ -41,6 +41,7 @@ class BrokerRecord(NamedTuple):
         kafka_host: The host advertised to Kafka clients.
         kafka_port: The port for Kafka clients; 0 without a Kafka listener.
         listeners: Its listeners except ``kafka_listen``; empty if the other fields imply them.
+        host_id: The machine that it shares with other brokers; None if it is a host of its own.
     """
 
     broker_id: int
@@ -61,6 +62,7 @@ class BrokerRecord(NamedTuple):
     kafka_host: str = ""
     kafka_port: int = 0
     listeners: tuple[AdvertisedListener, ...] = ()
+    host_id: str | None = None
 
     @property
     def can_lead(self) -> bool:

@@ -286,10 +286,13 @@ class ElectByLogs:
 
 @_command(12)
 class SetVote:
-    """Ask the controller to make a broker a metadata voter or a non-voting learner."""
+    """Ask the controller to make a broker a metadata voter or a non-voting learner.
+
+    With ``wanted=None``, the controller chooses the broker's role again.
+    """
 
     broker_id: int
-    wanted: bool
+    wanted: bool | None
 
 
 @_command(13)

@@ -22,7 +22,6 @@ import msgpack
 from streambus_broker.controller import (
     broker_replacement,
     election,
-    placement,
     reassignment,
     state_machine,
     topics,
@@ -165,7 +164,8 @@ def _first_epoch(partitions: Iterable[PartitionRecord]) -> tuple[PartitionRecord
 
 def _create_topic(state: ClusterState, command: c.CreateTopic) -> MetadataDelta:
     if command.replication_factor == -1:
-        command = replace(command, replication_factor=min(3, max(1, len(state.broker_loads()))))
+        count = state.placer(state.brokers).factor_max
+        command = replace(command, replication_factor=min(3, max(1, count)))
     changes = topics.create(state, command)
     created = (replace(each, partitions=_first_epoch(each.partitions)) for each in changes.topics)
     return changes._replace(topics=tuple(created))
@@ -312,13 +312,13 @@ def _reassign(state: ClusterState, command: c.Reassign) -> MetadataDelta:
 
 
 def _set_factor(state: ClusterState, command: c.SetReplicationFactor) -> MetadataDelta:
-    topic, loads = state.topic(command.topic), [each for each in state.broker_loads() if each.able]
-    if not 1 <= command.factor <= len(loads):
+    topic, placer = state.topic(command.topic), state.placer(state.eligible_brokers)
+    if not 1 <= command.factor <= placer.factor_max:
         raise _upgrading_error()
     changed = {}
     for number, record in enumerate(topic.partitions):
         now = reassignment.target_replicas(record)
-        target = placement.add_replicas(now, command.factor, loads, number)[: command.factor]
+        target = placer.extend(now, command.factor, number)[: command.factor]
         if record.leader in now and record.leader not in target:
             target = (*target[:-1], record.leader)
         changed[number] = _move(state, topic.name, record, target)

@@ -1,134 +1,176 @@
-"""Replica placement: spread over racks first, then over brokers by load. Pure.
+"""Chooses the brokers for replicas: by the rule of `FailureDomains`, then by load. Pure.
 
-Every choice takes the least loaded broker. Ties are broken by broker id, rotated by one for each
-partition, so that equal brokers take turns.
+Among the brokers that the rule allows, a live one is preferred, and then the least loaded. Ties are
+broken by broker id, rotated by one for each partition, so that equal brokers take turns.
+
+A rack that is down gets its share of a new partition, if the other replicas are enough to accept
+writes. The partition then needs no repair when the rack returns.
+
+Every broker repeats these choices when it applies the metadata log, so changing one needs a cluster
+level.
 """
 
 from __future__ import annotations
 
 from collections import Counter
-from dataclasses import dataclass
 from itertools import cycle, islice
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Iterable, Sequence
+    from collections.abc import Collection, Iterable, Sequence, Set
+
+    from streambus_protocol import FailureDomains
 
 
-@dataclass(slots=True, eq=False, repr=False)
-class Load:
-    """The load of one broker.
+class Placer:
+    """Places replicas, and counts each choice towards the load of its broker.
+
+    Args:
+        domains: The failure domains of all brokers, including those that cannot be chosen.
+        brokers: The brokers that may be chosen.
+        live: The brokers that can lead and copy now.
+        assignments: The replicas of every existing partition, preferred leader first.
 
     Attributes:
-        broker_id: The broker.
-        rack: Its rack; brokers without a rack count as racks of their own.
-        leaders: The number of partitions for which the broker is the preferred leader.
-        replicas: The number of replicas that the broker hosts.
-        able: Whether it is alive. A dead broker is chosen last, and never to lead.
+        replica_counts: The number of replicas on each broker that may be chosen.
     """
 
-    broker_id: int
-    rack: str | None
-    able: bool = True
-    leaders: int = 0
-    replicas: int = 0
+    def __init__(
+        self,
+        domains: FailureDomains,
+        brokers: Iterable[int],
+        live: Iterable[int],
+        assignments: Iterable[Sequence[int]] = (),
+    ) -> None:
+        self.domains = domains
+        self.brokers = frozenset(brokers)
+        self.live = self.brokers.intersection(live)
+        self._ranks = {each: rank for rank, each in enumerate(sorted(self.brokers))}
+        self._leaders = dict.fromkeys(self._ranks, 0)
+        self.replica_counts = dict.fromkeys(self._ranks, 0)
+        self._count(assignments)
 
     @property
-    def site(self) -> str | int:
-        """The broker's failure domain. Two replicas of a partition should not share a domain."""
-        return self.broker_id if self.rack is None else self.rack
+    def factor_max(self) -> int:
+        """The highest replication factor at which no two replicas share a host."""
+        return self.domains.host_count(self.brokers)
 
+    def place(
+        self, count: int, factor: int, rotation: int = 0, min_in_sync: int = 1
+    ) -> list[tuple[int, ...]]:
+        """Choose the replicas of new partitions.
 
-def compute_loads(
-    brokers: Iterable[tuple[int, str | None, bool]], assignments: Iterable[Sequence[int]]
-) -> list[Load]:
-    """Count each broker's replicas and preferred leaderships.
+        Args:
+            count: How many partitions.
+            factor: The replication factor, from 1 to the number of brokers.
+            rotation: The starting point of the rotation that breaks ties.
+            min_in_sync: The live replicas that a write needs, if that is more than a majority.
+        """
+        placed: list[tuple[int, ...]] = []
+        # Choices depend only on the differences between loads. Once these recur, so do the choices.
+        seen: dict[object, int] = {}
+        base, loads = min(self.brokers), (self._leaders, self.replica_counts)
+        while (index := len(placed)) < count:
+            if not index % len(self.brokers):
+                key = tuple(each - load[base] for load in loads for each in load.values())
+                if (first := seen.setdefault(key, index)) < index:
+                    rest = list(islice(cycle(placed[first:]), count - index))
+                    self._count(rest)
+                    return placed + rest
+            placed.append(self.extend((), factor, rotation + index, min_in_sync))
+        return placed
 
-    Args:
-        brokers: Id and rack of each broker that may be chosen, and whether it is alive.
-        assignments: The replicas of every existing partition, preferred leader first.
-    """
-    ordered = sorted(brokers, key=lambda each: each[0])
-    loads = {broker_id: Load(broker_id, rack, able) for broker_id, rack, able in ordered}
-    _add(loads, assignments)
-    return list(loads.values())
+    def extend(
+        self, replicas: tuple[int, ...], factor: int, rotation: int = 0, min_in_sync: int = 1
+    ) -> tuple[int, ...]:
+        """Add replicas up to ``factor``; existing replicas stay. See `place` for the arguments."""
+        live_min = max(factor // 2 + 1, min_in_sync)
+        while len(replicas) < factor:
+            allowed = self._allowed(replicas, needs_live=len(replicas) < live_min)
+            replicas += (self._take(allowed, len(replicas), rotation),)
+        return replicas
 
+    def substitute(self, rest: tuple[int, ...], preferred: int) -> int | None:
+        """Choose a broker to join the replicas ``rest``: ``preferred``, if the rule allows it."""
+        allowed = self._allowed(rest, needs_live=True)
+        return self._take(allowed & {preferred} or allowed, len(rest), 0) if allowed else None
 
-def _add(loads: dict[int, Load], assignments: Iterable[Sequence[int]]) -> None:
-    for replicas, count in Counter(map(tuple, assignments)).items():
-        for position, broker_id in enumerate(replicas):
-            load = loads.get(broker_id)
-            if load is not None:
-                load.replicas += count
-                load.leaders += 0 if position else count
+    def trim(
+        self,
+        replicas: tuple[int, ...],
+        factor: int,
+        leader: int,
+        in_sync: Collection[int] = (),
+        live: Collection[int] = (),
+    ) -> tuple[int, ...]:
+        """Shorten a replica list to ``factor`` replicas, but keep the leader.
 
+        Dead replicas are removed first, even if they are in sync, because they would block every
+        commit. Out-of-sync replicas are removed next, because the reassignment would wait for them.
+        """
+        ranks = {each: (each != leader, each not in live, each not in in_sync) for each in replicas}
+        kept: list[int] = []
+        for best in sorted(ranks.values())[:factor]:
+            equal = {each for each in replicas if ranks[each] == best}
+            kept.append(min(self._worth_keeping(kept, equal), key=replicas.index))
+        return tuple(each for each in replicas if each in kept)
 
-def place_partitions(
-    count: int, factor: int, loads: Sequence[Load], rotation: int = 0
-) -> list[tuple[int, ...]]:
-    """Choose the replicas of new partitions, and add them to ``loads``.
+    def spread(self, replicas: tuple[int, ...], leader: int) -> tuple[int, ...]:
+        """Move as few replicas as the rule demands between live brokers, ``leader`` last."""
+        load = self.replica_counts
+        while True:
+            movable = sorted(
+                self.live.intersection(replicas), key=lambda e: (e == leader, -load[e])
+            )
+            swap = self.domains.find_swap(replicas, movable, self.live)
+            if swap is None:
+                return replicas
+            source, target = swap[0], min(swap[1], key=load.__getitem__)
+            load[source] -= 1
+            load[target] += 1
+            replicas = tuple(target if each == source else each for each in replicas)
 
-    Args:
-        count: How many partitions.
-        factor: The replication factor, from 1 to the number of brokers.
-        loads: The brokers to choose from.
-        rotation: The starting point of the rotation that breaks ties.
-    """
-    placed: list[tuple[int, ...]] = []
-    # Choices depend only on the differences between loads. Once these recur, so do the choices.
-    seen: dict[object, int] = {}
-    while (index := len(placed)) < count:
-        if not index % len(loads):
-            base = loads[0]
-            key = tuple((e.leaders - base.leaders, e.replicas - base.replicas) for e in loads)
-            if (first := seen.setdefault(key, index)) < index:
-                rest = list(islice(cycle(placed[first:]), count - index))
-                _add({each.broker_id: each for each in loads}, rest)
-                return placed + rest
-        placed.append(add_replicas((), factor, loads, rotation + index))
-    return placed
+    def _allowed(self, replicas: tuple[int, ...], *, needs_live: bool) -> Set[int]:
+        best = self.domains.farthest(replicas, self.brokers)
+        live = best & self.live
+        if needs_live and not live:
+            live = self.domains.farthest(replicas, self.domains.on_other_hosts(replicas, self.live))
+        return live or best
 
+    def _worth_keeping(self, kept: list[int], replicas: set[int]) -> set[int]:
+        return self.domains.farthest(kept, replicas)
 
-def add_replicas(
-    replicas: tuple[int, ...], factor: int, loads: Sequence[Load], rotation: int = 0
-) -> tuple[int, ...]:
-    """Add replicas up to ``factor``; existing replicas stay."""
-    by_id = {load.broker_id: load for load in loads}
-    domains = {by_id[each].site for each in replicas if each in by_id}
-    chosen = list(replicas)
-    ranks = {load.broker_id: rank for rank, load in enumerate(loads)}
-    size = len(loads)
-    while len(chosen) < factor:
-        first = not chosen
-        free = [load for load in loads if load.broker_id not in chosen]
-        load = min(
-            free,
-            key=lambda one: (
-                not one.able,
-                one.site in domains,
-                one.leaders if first else one.replicas,
-                one.replicas,
-                (ranks[one.broker_id] - rotation - len(chosen)) % size,
-            ),
+    def _take(self, allowed: Set[int], position: int, rotation: int) -> int:
+        """Choose the least loaded broker for a position in a replica list."""
+        replicas, ranks, size = self.replica_counts, self._ranks, len(self._ranks)
+        first = replicas if position else self._leaders
+        chosen = min(
+            allowed, key=lambda e: (first[e], replicas[e], (ranks[e] - rotation - position) % size)
         )
-        load.leaders += first
-        load.replicas += 1
-        domains.add(load.site)
-        chosen.append(load.broker_id)
-    return tuple(chosen)
+        self._leaders[chosen] += not position
+        replicas[chosen] += 1
+        return chosen
+
+    def _count(self, assignments: Iterable[Sequence[int]]) -> None:
+        for replicas, count in Counter(map(tuple, assignments)).items():
+            for position, broker_id in enumerate(replicas):
+                if broker_id in self.brokers:
+                    self.replica_counts[broker_id] += count
+                    self._leaders[broker_id] += 0 if position else count
 
 
-def trim_replicas(
-    replicas: tuple[int, ...],
-    factor: int,
-    leader: int,
-    in_sync: Collection[int] = (),
-    live: Collection[int] = (),
-) -> tuple[int, ...]:
-    """Shorten a replica list to ``factor`` replicas, from the end, but keep the leader.
+class Level6Placer(Placer):
+    """The choices of releases up to cluster level 6, which their metadata logs depend on."""
 
-    Dead replicas are removed first, even if they are in sync, because they would block every
-    commit. Out-of-sync replicas are removed next, because the reassignment would wait for them.
-    """
-    ranked = sorted(replicas, key=lambda one: (one != leader, one not in live, one not in in_sync))
-    return tuple(each for each in replicas if each in ranked[:factor])
+    def substitute(self, rest: tuple[int, ...], preferred: int) -> int | None:
+        """Choose ``preferred`` in any rack, unless it is among the replicas ``rest``."""
+        return super().substitute(rest, preferred) if preferred in rest else preferred
+
+    def _allowed(self, replicas: tuple[int, ...], *, needs_live: bool) -> Set[int]:
+        del needs_live
+        free = self.live.difference(replicas) or self.brokers.difference(replicas)
+        used = (self.domains.racks[each] for each in replicas if each in self.brokers)
+        return free.difference(*used) or free
+
+    def _worth_keeping(self, kept: list[int], replicas: set[int]) -> set[int]:
+        return replicas.difference(kept)

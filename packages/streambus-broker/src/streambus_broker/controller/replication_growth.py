@@ -1,6 +1,6 @@
-"""Raises replication factors when a cluster has grown to three voters. Pure.
+"""The replica changes that the controller makes by itself when a cluster grows. Pure.
 
-In a smaller cluster, the default replication factor is capped by the number of brokers. Without an
+In a smaller cluster, the default replication factor is capped by the number of hosts. Without an
 increase, the coordination log and topics created with that capped default would still depend on the
 first broker after others have joined.
 
@@ -13,6 +13,8 @@ Rules:
 - A topic is excluded once its replication factor or its assignment has been set explicitly.
 - The coordination log is never excluded, so a request to set its replication factor below the
   automatic value is rejected.
+- The coordination log is spread over hosts and racks as they appear or change. A partition moves
+  only while all its replicas are in sync, and keeps its leader.
 """
 
 from __future__ import annotations
@@ -20,7 +22,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from streambus_broker.config.features import Feature
-from streambus_broker.controller.commands import SetReplicationFactor
+from streambus_broker.controller.commands import Reassign, SetReplicationFactor
+from streambus_broker.controller.placement import Placer
 from streambus_broker.errors import RefusedError
 from streambus_protocol import COORDINATION_TOPIC, ErrorCode
 
@@ -35,7 +38,7 @@ _VOTERS_MIN = 3
 def will_grow(state: ClusterState) -> bool:
     """Whether a topic created now with the default replication factor gains replicas later."""
     is_supported = state.cluster.level >= Feature.REPLICATION_GROWTH.level
-    return is_supported and len(state.brokers) < _VOTERS_MIN
+    return is_supported and state.host_count(state.brokers) < _VOTERS_MIN
 
 
 def plan_factor_increases(
@@ -60,6 +63,30 @@ def plan_factor_increases(
     ]
 
 
+def plan_spreading(state: ClusterState) -> Reassign | None:
+    """Return the command that makes the coordination log follow the placement rule, if needed."""
+    topic = state.topics.get(COORDINATION_TOPIC)
+    if topic is None or state.cluster.level < Feature.FAILURE_DOMAINS.level:
+        return None
+    domains = state.failure_domains()
+    live = {each for each in state.eligible_brokers if state.brokers[each].accepts_replicas}
+    if topic.overrides.get("importing") or all(len(e) == 1 for e in domains.racks.values()):
+        return None
+    due = {
+        number: each
+        for number, each in enumerate(topic.partitions)
+        if not (each.adding or each.removing)
+        and live.intersection(each.proven) == set(each.replicas)
+        and domains.find_swap(each.replicas, each.replicas, live)
+    }
+    if not due:
+        return None
+    placer = Placer(domains, live, live, (each.replicas for each in topic.partitions))
+    return Reassign(
+        tuple((topic.name, n, placer.spread(each.replicas, each.leader)) for n, each in due.items())
+    )
+
+
 def check_factor(
     state: ClusterState, voters: Iterable[int], default_factor: int, wanted: int
 ) -> None:
@@ -80,5 +107,5 @@ def check_factor(
 
 
 def _factor_min(state: ClusterState, voters: Iterable[int], default_factor: int) -> int:
-    alive = sum(each in state.eligible_brokers for each in voters)
+    alive = state.host_count(state.eligible_brokers.intersection(voters))
     return min(default_factor, alive) if alive >= _VOTERS_MIN else 1

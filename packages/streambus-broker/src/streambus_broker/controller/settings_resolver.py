@@ -80,13 +80,15 @@ class SettingsResolver:
     def default_replication_factor(self) -> int:
         """The replication factor of a topic that is created without one.
 
-        The initial quorum voters are counted as brokers even before they register, so that a topic
+        The initial quorum voters are counted as hosts even before they register, so that a topic
         created while the cluster forms does not end up with only one replica.
         """
         factor = int(self.defaults["default_replication_factor"])
         if factor != -1:
             return factor
-        return min(REPLICATION_FACTOR_MAX, max(len(self._state.brokers), self._voter_count()))
+        brokers = self._state.brokers
+        unregistered = max(0, self._voter_count() - len(brokers))
+        return min(REPLICATION_FACTOR_MAX, self._state.host_count(brokers) + unregistered)
 
     def of_topic(self, topic: TopicRecord) -> TopicSettings:
         """The settings in effect for a topic."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field, fields, replace
 from typing import TYPE_CHECKING, Any
 
+from streambus_broker.config.features import Feature
 from streambus_broker.controller import election, placement
 from streambus_broker.controller.acls import Acls
 from streambus_broker.controller.records import (
@@ -20,10 +21,10 @@ from streambus_broker.controller.snapshot import decode_snapshot, encode_snapsho
 from streambus_broker.controller.topic_defaults import NO_DEFAULTS, TopicDefaults
 from streambus_broker.controller.users import Users
 from streambus_broker.errors import RefusedError
-from streambus_protocol import COORDINATION_TOPIC, ErrorCode, NamedTuple
+from streambus_protocol import COORDINATION_TOPIC, ErrorCode, FailureDomains, NamedTuple
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
+    from collections.abc import Callable, Iterable, Mapping
 
     from streambus_broker.controller.brokers import BrokerRecord
     from streambus_broker.controller.client_quotas import ClientQuotas
@@ -343,15 +344,24 @@ class ClusterState:
 
     # --- helpers -------------------------------------------------------------------------------
 
-    def broker_loads(self) -> list[placement.Load]:
-        """The loads of the brokers that may take new replicas, including dead ones."""
-        recipients = (
-            (each.broker_id, each.rack, each.can_lead)
-            for each in self.brokers.values()
-            if each.accepts_replicas
-        )
-        return placement.compute_loads(
-            recipients,
+    def failure_domains(self) -> FailureDomains:
+        """The hosts and racks of all brokers."""
+        return FailureDomains((e.broker_id, e.rack, e.host_id) for e in self.brokers.values())
+
+    def host_count(self, brokers: Iterable[int]) -> int:
+        """The number of hosts on which these brokers run."""
+        return self.failure_domains().host_count(brokers)
+
+    def placer(self, among: Iterable[int], live: Iterable[int] | None = None) -> placement.Placer:
+        """Prepare to place replicas on those brokers of ``among`` that accept them.
+
+        ``live`` overrides which brokers count as available; by default, those that can lead.
+        """
+        is_current = self.cluster.level >= Feature.FAILURE_DOMAINS.level
+        return (placement.Placer if is_current else placement.Level6Placer)(
+            self.failure_domains(),
+            (each for each in among if self.brokers[each].accepts_replicas),
+            self.eligible_brokers if live is None else live,
             (record.replicas for topic in self.topics.values() for record in topic.partitions),
         )
 

@@ -11,7 +11,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from streambus_broker.config.features import Feature
-from streambus_broker.controller import placement, reassignment
+from streambus_broker.controller import reassignment
 from streambus_broker.controller.records import ClusterRecord, PartitionRecord, TopicRecord
 from streambus_broker.controller.setting_changes import check_expected
 from streambus_broker.controller.state import MetadataDelta, with_partitions
@@ -20,6 +20,7 @@ from streambus_protocol import COORDINATION_TOPIC, ErrorCode
 
 if TYPE_CHECKING:
     from streambus_broker.controller import commands as c
+    from streambus_broker.controller.placement import Placer
     from streambus_broker.controller.state import ClusterState
 
     Assignments = tuple[tuple[int, ...], ...]
@@ -50,12 +51,13 @@ def create(state: ClusterState, command: c.CreateTopic) -> MetadataDelta:
             f"topic {command.name!r} exists; choose another name, or delete it first",
         )
     _check_count(state, command.partitions, command.partitions, command.partitions_max)
-    partitions = _new_partitions(
-        state, command.name, command.partitions, command.replication_factor, command.assignments
-    )
     topic = TopicRecord(
-        command.name, command.topic_id, partitions, dict(command.overrides), grows=command.grows
+        command.name, command.topic_id, (), dict(command.overrides), grows=command.grows
     )
+    partitions = _new_partitions(
+        state, topic, command.partitions, command.replication_factor, command.assignments
+    )
+    topic = replace(topic, partitions=partitions)
     return MetadataDelta((topic,), cluster=_allocate_partition_ids(state, command.partitions))
 
 
@@ -78,13 +80,14 @@ def alter(state: ClusterState, command: c.AlterTopic) -> MetadataDelta:
             f"topic {topic.name!r} has {count} partitions, which cannot become {wanted};"
             " partitions can only be added",
         )
+    topic = replace(topic, overrides=overrides)
     added: tuple[PartitionRecord, ...] = ()
     if wanted > count or command.assignments:
         _check_count(state, wanted, wanted - count, command.partitions_max)
         added = _new_partitions(
-            state, topic.name, wanted - count, topic.replication_factor, command.assignments
+            state, topic, wanted - count, topic.replication_factor, command.assignments
         )
-    altered = replace(topic, partitions=topic.partitions + added, overrides=overrides)
+    altered = replace(topic, partitions=topic.partitions + added)
     if command.assignments:
         altered = replace(altered, grows=False)
     return MetadataDelta(
@@ -114,18 +117,16 @@ def set_replication_factor(state: ClusterState, command: c.SetReplicationFactor)
         RefusedError: There is no such topic, or there are not enough brokers.
     """
     topic = state.topic(command.topic)
-    loads = [each for each in state.broker_loads() if each.able]
-    _check_factor(state, command.factor, loads)
+    placer = state.placer(state.eligible_brokers)
+    _check_factor(state, command.factor, placer)
     changed, electable = {}, state.electable()
     live = electable.live
     for number, record in enumerate(topic.partitions):
         current = reassignment.target_replicas(record)
         if len(current) < command.factor:
-            target = placement.add_replicas(current, command.factor, loads, number)
+            target = placer.extend(current, command.factor, number)
         else:
-            target = placement.trim_replicas(
-                current, command.factor, record.leader, record.proven, live
-            )
+            target = placer.trim(current, command.factor, record.leader, record.proven, live)
         changed[number] = reassignment.begin(
             record, target, electable, state.replication_settings(topic)
         )
@@ -162,36 +163,35 @@ def _check_count(state: ClusterState, wanted: int, added: int, partitions_max: i
 
 
 def _new_partitions(
-    state: ClusterState, name: str, count: int, factor: int, assignments: Assignments
+    state: ClusterState, topic: TopicRecord, count: int, factor: int, assignments: Assignments
 ) -> tuple[PartitionRecord, ...]:
-    """Place new partitions as assigned, or by rack and load, on live brokers if there are enough.
+    """Place new partitions as assigned, or by failure domain and load.
 
     A broker that is temporarily down may get a replica too. It copies the records when it returns.
 
     Leader epochs begin with the command's index in the metadata log. So a re-created topic has
     higher epochs than the deleted one, and its consumers notice the change.
     """
-    loads = state.broker_loads()
-    lacks_majority = sum(each.able for each in loads) <= factor // 2
+    placer = state.placer(state.brokers)
+    lacks_majority = placer.domains.host_count(placer.live) <= factor // 2
     if (
         lacks_majority
-        and name == COORDINATION_TOPIC
+        and topic.name == COORDINATION_TOPIC
         and state.cluster.level >= Feature.DISK_RESERVE.level
     ):
         # Brokers with too little free space still write this topic, so that groups can keep
         # consuming.
-        loads = [
-            replace(each, able=each.able or state.brokers[each.broker_id].is_fallback_leader)
-            for each in loads
-        ]
+        fallback = {each.broker_id for each in state.brokers.values() if each.is_fallback_leader}
+        placer = state.placer(state.brokers, placer.live | fallback)
     if assignments:
-        _check_assignments(assignments, count, factor, loads)
+        _check_assignments(assignments, count, factor, placer)
     else:
-        _check_factor(state, factor, loads)
-    able = {load.broker_id for load in loads if load.able}
+        _check_factor(state, factor, placer)
+    able = placer.live
+    min_in_sync = int(state.replication_settings(topic).get("min_insync_replicas", -1))
     first_id = state.cluster.next_partition_id
     epoch = min(state.cluster.epochs_from + state.index, _FIRST_EPOCH_MAX)
-    placed = assignments or placement.place_partitions(count, factor, loads, first_id)
+    placed = assignments or placer.place(count, factor, first_id, min_in_sync)
     in_sync = {replicas: tuple(e for e in replicas if e in able) for replicas in set(placed)}
     leaders = {each: (live if assignments else each)[0] for each, live in in_sync.items()}
     return tuple(
@@ -200,20 +200,18 @@ def _new_partitions(
     )
 
 
-def _check_assignments(
-    assignments: Assignments, count: int, factor: int, loads: list[placement.Load]
-) -> None:
-    code, is_able = ErrorCode.INVALID_ASSIGNMENT, {each.broker_id: each.able for each in loads}
+def _check_assignments(assignments: Assignments, count: int, factor: int, placer: Placer) -> None:
+    code = ErrorCode.INVALID_ASSIGNMENT
     if len(assignments) != count:
         raise RefusedError(code, f"{count} new partitions, but {len(assignments)} assignments")
     for replicas in dict.fromkeys(assignments):
         if not replicas or len(set(replicas)) != len(replicas):
             problem = "name at least one broker, and none twice"
-        elif not is_able.keys() >= set(replicas):
-            problem = f"only brokers {sorted(is_able)} may take replicas"
+        elif not placer.brokers >= set(replicas):
+            problem = f"only brokers {sorted(placer.brokers)} may take replicas"
         elif len(replicas) != factor:
             problem = f"the topic's other partitions have {factor} replicas"
-        elif not any(is_able[each] for each in replicas):
+        elif placer.live.isdisjoint(replicas):
             problem = "none of these brokers is available"
         else:
             continue
@@ -225,21 +223,21 @@ def _allocate_partition_ids(state: ClusterState, added: int) -> ClusterRecord:
     return state.cluster._replace(next_partition_id=state.cluster.next_partition_id + added)
 
 
-def _check_factor(state: ClusterState, factor: int, loads: list[placement.Load]) -> None:
-    brokers = len(loads)
-    if not 1 <= factor <= brokers:
-        taken = {load.broker_id for load in loads}
-        others = sorted(each for each in state.brokers if each not in taken)
+def _check_factor(state: ClusterState, factor: int, placer: Placer) -> None:
+    count = placer.factor_max
+    unit = "broker" if count == len(placer.brokers) else "host"
+    if not 1 <= factor <= count:
+        others = sorted(state.brokers.keys() - placer.brokers)
         excluded = f" (not {', '.join(map(str, others))}: see `cluster members`)" if others else ""
         raise RefusedError(
             ErrorCode.INVALID_REPLICATION_FACTOR,
-            f"replication factor {factor}, but {brokers} broker{'s' * (brokers != 1)} may "
-            f"take replicas{excluded}; use 1 to {brokers}, or add brokers",
+            f"replication factor {factor}, but {count} {unit}{'s' * (count != 1)} may "
+            f"take replicas{excluded}; use 1 to {count}, or add {unit}s",
         )
-    alive = sum(load.able for load in loads)
+    alive = placer.domains.host_count(placer.live)
     if alive < factor // 2 + 1:
         raise RefusedError(
             ErrorCode.NOT_ENOUGH_REPLICAS,
-            f"replication factor {factor}, but only {alive} of {brokers} brokers are alive; "
+            f"replication factor {factor}, but only {alive} of {count} {unit}s are alive; "
             "start the others first",
         )

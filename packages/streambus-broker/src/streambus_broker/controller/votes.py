@@ -12,11 +12,13 @@ Rules:
 - Every registered broker that is missing from the Raft group is added to it. A broker that rejoined
   during its removal may have been dropped from the group after it registered.
 - A cluster with fewer than three voters promotes learners as soon as there are enough of them to
-  make three voters. Brokers that an operator has demoted are not promoted.
+  make three voters on different hosts. Brokers that an operator has demoted are not promoted.
+- Voters follow the rule of `FailureDomains`. While all voters work, a voter swaps roles with a
+  learner if that spreads them better. The number of voters and the controller stay the same.
 - Every step leaves a reachable majority of voters.
 - When a broker is replaced, a single membership change transfers its voter role to the replacement.
   Then the old broker is removed. If the old broker was awaiting promotion to voter, the replacement
-  is promoted instead.
+  is promoted instead. Another learner gets the role if that spreads the voters better.
 - A controller that is being replaced transfers leadership first. If no other voter can become the
   leader, the replacement is first added as an extra voter.
 """
@@ -25,6 +27,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from streambus_broker.config.features import Feature
 from streambus_broker.controller import commands as c
 from streambus_broker.controller.broker_replacement import hosted_partitions
 from streambus_broker.controller.brokers import NO_BROKER
@@ -120,26 +123,66 @@ def next_step(state: ClusterState, status: Status) -> QuorumStep:
         )
         if step != NO_STEP:
             return step
-    return _fill_voters(state, status)
-
-
-def _fill_voters(state: ClusterState, status: Status) -> QuorumStep:
-    """Request a learner's promotion if the cluster could have three voters but has fewer."""
-    membership, brokers = status.membership, state.brokers.values()
+    brokers = state.brokers.values()
     if any(each.replaced_by != NO_BROKER for each in brokers):
         return NO_STEP  # a replacement moves the votes itself
-    voting = {*membership.voters, *(each.broker_id for each in brokers if each.vote)}
-    ready = sorted(
+    ready = _ready_learners(state, status)
+    if not ready:
+        return NO_STEP
+    voting = {*status.membership.voters, *(each.broker_id for each in brokers if each.vote)}
+    if len(voting) < VOTERS_MIN:
+        return _fill_voters(state, voting, ready)
+    is_settled = voting == set(status.membership.voters) and voting <= state.eligible_brokers
+    if is_settled and state.cluster.level >= Feature.FAILURE_DOMAINS.level:
+        return _spread_voters(state, status, ready)
+    return NO_STEP
+
+
+def _ready_learners(state: ClusterState, status: Status) -> set[int]:
+    """The learners that the controller may promote by itself."""
+    return {
         each.broker_id
-        for each in brokers
+        for each in state.brokers.values()
         if each.vote is None
         and each.can_lead
-        and each.broker_id in membership.learners
+        and each.replaced_by == NO_BROKER
+        and each.broker_id in status.membership.learners
         and _is_caught_up(status, NodeId(each.broker_id))
+    }
+
+
+def _fill_voters(state: ClusterState, voting: set[int], ready: set[int]) -> QuorumStep:
+    """Request a learner's promotion if there are enough hosts for three voters."""
+    domains = state.failure_domains()
+    if len(voting) + domains.host_count(domains.on_other_hosts(voting, ready)) < VOTERS_MIN:
+        return NO_STEP
+    return QuorumStep(command=c.SetVote(min(domains.farthest(voting, ready)), wanted=True))
+
+
+def _spread_voters(state: ClusterState, status: Status, ready: set[int]) -> QuorumStep:
+    """Swap a voter with a learner on a host or in a rack that has fewer voters."""
+    voters = status.membership.voters
+    # The controller never has to move: the voter with which it shares a domain can.
+    movable = sorted(
+        set(voters) - {status.node_id}, key=lambda each: (bool(state.brokers[each].vote), -each)
     )
-    if len(voting) < VOTERS_MIN <= len(voting) + len(ready):
-        return QuorumStep(command=c.SetVote(ready[0], wanted=True))
-    return NO_STEP
+    swap = state.failure_domains().find_swap(voters, movable, ready)
+    if swap is None or not all(_is_caught_up(status, each) for each in voters):
+        return NO_STEP
+    old, new = NodeId(swap[0]), NodeId(min(swap[1]))
+    if state.brokers[old].vote:  # it would be promoted again
+        return QuorumStep(command=c.SetVote(old, wanted=None))
+    return _step_if_safe(status, Change(ChangeKind.LEARNER, old), Change(ChangeKind.VOTER, new))
+
+
+def _vote_successor(state: ClusterState, status: Status, old: BrokerRecord) -> int:
+    """The broker that takes over the voter role of a broker that is being replaced."""
+    voters = set(status.membership.voters)
+    if old.broker_id not in voters or old.replaced_by in voters:
+        return old.replaced_by
+    candidates = {old.replaced_by, *_ready_learners(state, status)}
+    best = state.failure_domains().farthest(voters - {old.broker_id}, candidates)
+    return old.replaced_by if old.replaced_by in best else min(best)
 
 
 def _role_step(status: Status, broker: BrokerRecord) -> QuorumStep:
@@ -174,7 +217,7 @@ def _replace(state: ClusterState, status: Status, old: BrokerRecord) -> QuorumSt
         ):  # the old broker gained replicas
             return QuorumStep(command=c.ReplaceBroker(old.broker_id, old.replaced_by))
         return NO_STEP
-    node_id, successor = NodeId(old.broker_id), NodeId(old.replaced_by)
+    node_id, successor = NodeId(old.broker_id), NodeId(_vote_successor(state, status, old))
     replacement = state.brokers.get(successor)
     if node_id in status.membership.voters:
         changes = [Change(ChangeKind.LEARNER, node_id)]

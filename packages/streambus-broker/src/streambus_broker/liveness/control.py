@@ -13,7 +13,7 @@ from streambus_broker.controller import commands as c
 from streambus_broker.controller.common_time import UNKNOWN_MS
 from streambus_broker.controller.failure_detector import FailureDetector
 from streambus_broker.controller.lease import ControllerLease
-from streambus_broker.controller.replication_growth import plan_factor_increases
+from streambus_broker.controller.replication_growth import plan_factor_increases, plan_spreading
 from streambus_broker.controller.votes import is_reachable, stale_members
 from streambus_broker.errors import BrokerError, RefusedError, UncertainError
 from streambus_broker.jobs import wait_and_clear
@@ -208,6 +208,7 @@ class ControllerService:
                     )
                     await self._upgrade_finalizer.check(now_s)
                     await self._raise_replication_factors()
+                    await self._spread_coordination_log()
             if now_s - balanced_s > node.config.leader_balance_ms / 1000:
                 balanced_s = now_s
                 await self._elect_preferred_leaders()
@@ -307,6 +308,13 @@ class ControllerService:
 
         if commands := plan_factor_increases(node.state, quorum.membership.voters, factor):
             await asyncio.gather(*map(propose, commands[:_REPLICATION_CHANGES_MAX]))
+
+    async def _spread_coordination_log(self) -> None:
+        if command := plan_spreading(self._node.state):
+            with suppress(RefusedError, UncertainError):  # retried in the next round
+                await self._quorum.propose(command, term=self._term)
+                event = "spreading the coordination log over hosts and racks"
+                self._node.cluster_logger.info("control", event, partitions=len(command.moves))
 
     async def _elect_preferred_leaders(self) -> None:
         """Move leadership back to the preferred leaders that are in sync again."""

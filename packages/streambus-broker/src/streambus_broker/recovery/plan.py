@@ -119,8 +119,11 @@ def make_plan(given: Iterable[Survey]) -> RecoveryPlan:
             state.truncations, state.topics.values(), truncation_offsets
         )
     former_voters = {each for voters in newest.voter_sets for each in voters}
-    ranked = sorted(surveys, key=lambda each: each not in former_voters)
-    membership = new_membership(ranked[:VOTERS_MIN], ranked[VOTERS_MIN:])
+    domains, voters = state.failure_domains(), list[int]()
+    while len(voters) < VOTERS_MIN and (free := domains.on_other_hosts(voters, surveys)):
+        best = domains.farthest(voters, free)
+        voters.append(min(best & former_voters or best))
+    membership = new_membership(voters, [each for each in surveys if each not in voters])
     group = successor_of(newest.identity.group, digest)
     return RecoveryPlan(surveys, newest, former, state, group, membership, choices)
 

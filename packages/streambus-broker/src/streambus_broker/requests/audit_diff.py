@@ -50,7 +50,8 @@ def balance_changed(request: Any, state: ClusterState) -> dict[str, Any] | None:
     """How many replicas each broker has."""
     if request.dry_run:
         return None
-    return {f"broker {each.broker_id}": each.replicas for each in state.broker_loads()}
+    counts = state.placer(state.brokers).replica_counts
+    return {f"broker {each}": count for each, count in counts.items()}
 
 
 def member_changed(request: Any, state: ClusterState) -> dict[str, Any] | None:

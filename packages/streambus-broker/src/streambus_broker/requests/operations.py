@@ -293,8 +293,10 @@ class OperationsApi:
         del call
         state, elected = self._node.state, 0
         settled = _stable_assignments(state)
-        loads = [each for each in state.broker_loads() if each.able]
-        planning = partial(rebalance, loads, settled, leaders_only=request.leaders_only)
+        placer = state.placer(state.eligible_brokers)
+        planning = partial(
+            rebalance, placer.domains, placer.brokers, settled, leaders_only=request.leaders_only
+        )
         index = state.changed_index
         plan = await run_in_thread(planning)
         if state.changed_index != index:  # leave out the partitions that have moved meanwhile

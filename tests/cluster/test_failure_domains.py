@@ -1,0 +1,123 @@
+"""Simulated clusters in racks and on hosts: they repair themselves, and survive a lost domain."""
+
+import asyncio
+
+import pytest
+
+from streambus_broker.testing import SimulatedCluster
+from streambus_client import AsyncAdmin, AsyncProducer, TopicPartition
+from streambus_protocol import COORDINATION_TOPIC
+from streambus_storage.testing import SimulatedFileSystem
+from tests.support.layouts import crowding, sites
+
+
+class Racks(SimulatedCluster):
+    """A cluster that the first brokers found, and the others join. A start reads ``layout``."""
+
+    def __init__(self, layout, seed=1, founders=3):
+        super().__init__(seed, brokers=len(sites(layout)))
+        self.layout = layout
+        self._founders = self._voters.split(",")[:founders]
+
+    async def _serve(self, machine, random):
+        node, rack, _ = sites(self.layout)[machine.node_id - 1]
+        joins = node > len(self._founders)
+        self._voters = "" if joins else ",".join(self._founders)
+        self._settings = {"rack": rack or "", "join": self.address.split(",")[0] * joins}
+        await super()._serve(machine, random)
+
+    def play(self, scenario):
+        async def program():
+            async with AsyncAdmin(self.address, random=self.random) as admin:
+                await admin.create_topic("t", partitions=6)
+                await self.write(admin)
+                await asyncio.sleep(4)
+                await scenario(admin)
+
+        self.run(program)
+
+    async def write(self, admin):
+        async with AsyncProducer(self.address, random=self.random) as producer:
+            for number in range(6):
+                await producer.send("t", b"x", partition=number)
+        await admin.reset_group("g", {TopicPartition("t", 0): 0})
+
+    async def relabel(self, layout):
+        """Restart the brokers one by one in their new domains."""
+        changed = sorted(set(sites(layout)) - set(sites(self.layout)))
+        self.layout = layout
+        for node, _, _ in changed:
+            self.kill(node)
+            self.start(node)
+            await asyncio.sleep(4)
+
+    async def worst(self, admin, topic):
+        partitions = (await admin.describe_topic(topic)).partitions
+        return max(crowding(self.layout, each.replicas) for each in partitions)
+
+
+async def voters(admin):
+    return {e.node_id for e in (await admin.describe_cluster()).members if e.role == "voter"}
+
+
+@pytest.mark.parametrize("founders", [1, 3])
+def test_each_rack_can_be_lost_whatever_the_order_of_joining(founders):
+    cluster = Racks("a a b b c c", founders=founders)
+
+    async def scenario(admin):
+        for rack in ((1, 2), (3, 4), (5, 6)):
+            assert len(await voters(admin) & set(rack)) == 1
+            for node in rack:
+                cluster.kill(node, power_loss=True)
+            await asyncio.sleep(5)
+            await cluster.write(admin)
+            for node in rack:
+                cluster.start(node)
+            await asyncio.sleep(5)
+
+    cluster.play(scenario)
+
+
+def test_changed_racks_move_voters_and_the_coordination_log():
+    cluster = Racks("a b c a b c", founders=1)
+
+    async def scenario(admin):
+        await cluster.relabel("a a b b c c")
+        assert crowding(cluster.layout, await voters(admin)) == (0, 0)
+        assert await cluster.worst(admin, COORDINATION_TOPIC) == (0, 0)
+        assert await cluster.worst(admin, "t") == (0, 1)
+        await admin.rebalance()
+        await asyncio.sleep(4)
+        assert await cluster.worst(admin, "t") == (0, 0)
+
+    cluster.play(scenario)
+
+
+def test_a_replacement_in_another_rack_keeps_everything_spread():
+    cluster = Racks("a b c a b c")
+
+    async def scenario(admin):
+        cluster.kill(3)
+        await asyncio.sleep(3)
+        await admin.replace_broker(3, 4)
+        await asyncio.sleep(8)
+        assert await voters(admin) == {1, 2, 6}
+        assert await cluster.worst(admin, "t") == (0, 0)
+
+    cluster.play(scenario)
+
+
+def test_a_founder_that_lost_its_vote_can_get_a_new_disk():
+    cluster = Racks("a a b c")
+
+    async def scenario(admin):
+        (node,) = {1, 2} - (before := await voters(admin))
+        cluster.kill(node)
+        await asyncio.sleep(3)
+        cluster.machines[node].disk = SimulatedFileSystem()
+        cluster.start(node)
+        await asyncio.sleep(10)
+        assert await voters(admin) == before
+        assert (await admin.cluster_health()).can_lose_broker
+
+    cluster.play(scenario)
