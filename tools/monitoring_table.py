@@ -59,10 +59,11 @@ _AVAILABLE = 'sum by (job, group) (streambus_queue_records{state="available"})'
 _SEE_HEALTH = "streambus cluster health names the cause and the remedy."
 TABLE = (
     Panel(
-        CLUSTER, "Can write, read, lose a broker", "short",
+        CLUSTER, "Can write, read, lose a broker or rack", "short",
         (("max by (job) (streambus_cluster_can_write)", "write"),
          ("max by (job) (streambus_cluster_can_read)", "read"),
-         ("max by (job) (streambus_cluster_can_lose_broker)", "lose a broker")),
+         ("max by (job) (streambus_cluster_can_lose_broker)", "lose a broker"),
+         ("max by (job) (streambus_cluster_can_lose_rack)", "lose a rack")),
         (  # Use the maximum: a partitioned broker reports an outage that clients do not see.
             AlertRule(
                 "StreambusCannotWrite", "max by (job) (streambus_cluster_can_write) == 0",
@@ -75,8 +76,16 @@ TABLE = (
             AlertRule(
                 "StreambusCannotLoseBroker",
                 "max by (job) (streambus_cluster_can_lose_broker) == 0"
-                ' unless on (job) streambus_cluster_warnings{code="single_broker"}',
+                ' unless on (job) streambus_cluster_warnings{code=~"single_broker|single_host"}',
                 "30m", False, "{{ $labels.job }} would not survive the loss of a broker.",
+                _SEE_HEALTH,
+            ),
+            AlertRule(
+                "StreambusCannotLoseRack",
+                "max by (job) (streambus_cluster_can_lose_rack) == 0"
+                " and on (job) max by (job) (streambus_cluster_can_lose_broker) == 1"
+                ' unless on (job) streambus_cluster_warnings{code="too_few_racks"}',
+                "30m", False, "{{ $labels.job }} would not survive the loss of a rack.",
                 _SEE_HEALTH,
             ),
         ),

@@ -17,11 +17,18 @@ groups:
           summary: "Records of {{ $labels.job }} cannot be read."
           description: "streambus cluster health names the cause and the remedy."
       - alert: StreambusCannotLoseBroker
-        expr: "max by (job) (streambus_cluster_can_lose_broker) == 0 unless on (job) streambus_cluster_warnings{code=\"single_broker\"}"
+        expr: "max by (job) (streambus_cluster_can_lose_broker) == 0 unless on (job) streambus_cluster_warnings{code=~\"single_broker|single_host\"}"
         for: 30m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.job }} would not survive the loss of a broker."
+          description: "streambus cluster health names the cause and the remedy."
+      - alert: StreambusCannotLoseRack
+        expr: "max by (job) (streambus_cluster_can_lose_rack) == 0 and on (job) max by (job) (streambus_cluster_can_lose_broker) == 1 unless on (job) streambus_cluster_warnings{code=\"too_few_racks\"}"
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }} would not survive the loss of a rack."
           description: "streambus cluster health names the cause and the remedy."
       - alert: StreambusUnhealthy
         expr: "max by (job, code) (streambus_cluster_problems) > 0"

@@ -6,9 +6,11 @@ import pytest
 
 from streambus_broker.testing import SimulatedCluster
 from streambus_client import AsyncAdmin, AsyncProducer, TopicPartition
+from streambus_client.errors import ClientError
 from streambus_protocol import COORDINATION_TOPIC
 from streambus_storage.testing import SimulatedFileSystem
 from tests.support.layouts import crowding, sites
+from tests.upgrades.releases import two_releases, upgraded
 
 
 class Racks(SimulatedCluster):
@@ -20,10 +22,11 @@ class Racks(SimulatedCluster):
         self._founders = self._voters.split(",")[:founders]
 
     async def _serve(self, machine, random):
-        node, rack, _ = sites(self.layout)[machine.node_id - 1]
+        node, rack, host = sites(self.layout)[machine.node_id - 1]
         joins = node > len(self._founders)
+        seed = self.address.split(",")[0] if joins else ""
         self._voters = "" if joins else ",".join(self._founders)
-        self._settings = {"rack": rack or "", "join": self.address.split(",")[0] * joins}
+        self._settings = {"rack": rack or "", "host_id": host or "", "join": seed}
         await super()._serve(machine, random)
 
     def play(self, scenario):
@@ -60,6 +63,11 @@ async def voters(admin):
     return {e.node_id for e in (await admin.describe_cluster()).members if e.role == "voter"}
 
 
+async def margins(admin):
+    health = await admin.cluster_health()
+    return health.can_lose_broker, health.can_lose_rack, {each.code for each in health.warnings}
+
+
 @pytest.mark.parametrize("founders", [1, 3])
 def test_each_rack_can_be_lost_whatever_the_order_of_joining(founders):
     cluster = Racks("a a b b c c", founders=founders)
@@ -67,10 +75,13 @@ def test_each_rack_can_be_lost_whatever_the_order_of_joining(founders):
     async def scenario(admin):
         for rack in ((1, 2), (3, 4), (5, 6)):
             assert len(await voters(admin) & set(rack)) == 1
+            assert await margins(admin) == (True, True, set())
             for node in rack:
                 cluster.kill(node, power_loss=True)
             await asyncio.sleep(5)
             await cluster.write(admin)
+            await admin.create_topic(f"during-{rack[0]}", partitions=2)
+            assert (await admin.cluster_health()).can_lose_rack is False
             for node in rack:
                 cluster.start(node)
             await asyncio.sleep(5)
@@ -86,6 +97,8 @@ def test_changed_racks_move_voters_and_the_coordination_log():
         assert crowding(cluster.layout, await voters(admin)) == (0, 0)
         assert await cluster.worst(admin, COORDINATION_TOPIC) == (0, 0)
         assert await cluster.worst(admin, "t") == (0, 1)
+        assert await margins(admin) == (True, False, {"replicas_share_rack"})
+        assert "cluster rebalance" in (await admin.cluster_health()).warnings[0].remedy
         await admin.rebalance()
         await asyncio.sleep(4)
         assert await cluster.worst(admin, "t") == (0, 0)
@@ -121,3 +134,73 @@ def test_a_founder_that_lost_its_vote_can_get_a_new_disk():
         assert (await admin.cluster_health()).can_lose_broker
 
     cluster.play(scenario)
+
+
+@pytest.mark.parametrize(
+    ("layout", "voter_count", "factor", "expected"),
+    [
+        ("- - -", 3, 3, (True, None, set())),
+        ("a a a a b c", 3, 3, (True, True, set())),
+        ("a a a b", 3, 3, (True, False, {"too_few_racks"})),
+        ("a b c -", 3, 3, (True, False, {"rack_missing"})),
+        ("-1 -1 -1", 1, 1, (False, None, {"single_host"})),
+        ("-1 -1 -2 -2", 1, 2, (False, None, {"too_few_voters", "at_min_in_sync"})),
+        ("-1 -1 -1 -2 -3", 3, 3, (True, None, set())),
+    ],
+)
+def test_voters_default_replication_and_health_count_domains(layout, voter_count, factor, expected):
+    async def scenario(admin):
+        assert len(await voters(admin)) == voter_count
+        assert {len(e.replicas) for e in (await admin.describe_topic("t")).partitions} == {factor}
+        assert await margins(admin) == expected
+
+    Racks(layout, founders=1).play(scenario)
+
+
+def test_only_explicit_choices_share_a_host_and_health_reports_them():
+    async def scenario(admin):
+        with pytest.raises(ClientError, match="3 hosts may take replicas"):
+            await admin.create_topic("wide", replication_factor=4)
+        with pytest.raises(ClientError, match="3 hosts may take replicas"):
+            await admin.set_replication_factor("t", 4)
+        with pytest.raises(ClientError, match="no other host"):
+            await admin.replace_broker(3, 4)
+        await admin.reassign({TopicPartition("t", 0): (1, 2, 4)})
+        await admin.alter_member(4, "promote")
+        await asyncio.sleep(3)
+        assert await margins(admin) == (False, None, {"replicas_share_host", "voters_share_host"})
+
+    Racks("-1 -2 -3 -1").play(scenario)
+
+
+def test_a_demoted_broker_gets_no_vote_back():
+    async def scenario(admin):
+        await admin.alter_member(3, "demote")
+        await admin.set_replication_factor("t", 2)
+        await admin.reassign({TopicPartition("t", 0): (1, 4)})
+        await asyncio.sleep(6)
+        assert await voters(admin) == {1, 2, 4}
+        assert (await margins(admin))[2] >= {"voters_share_rack", "replicas_misplaced"}
+
+    Racks("a b c a").play(scenario)
+
+
+def test_an_upgraded_cluster_learns_its_hosts_and_repairs_itself():
+    cluster = Racks("-1 -1 -2 -3")
+
+    async def scenario(admin):
+        assert await voters(admin) == {1, 2, 3}
+        assert await cluster.worst(admin, COORDINATION_TOPIC) == (1, 1)
+        for node, machine in cluster.machines.items():
+            cluster.kill(node)
+            cluster.start(node)
+            upgraded.add(machine.process)
+            await asyncio.sleep(4)
+        await admin.alter_cluster({"level": 7})
+        await asyncio.sleep(6)
+        assert crowding(cluster.layout, await voters(admin)) == (0, 0)
+        assert await cluster.worst(admin, COORDINATION_TOPIC) == (0, 0)
+        await cluster.write(admin)
+
+    with two_releases(6):
+        cluster.play(scenario)

@@ -66,7 +66,17 @@ tests:
       - {series: 'streambus_cluster_can_lose_broker{job="one"}', values: 0x40}
       - {series: 'streambus_cluster_warnings{job="one", code="single_broker"}', values: 1x40}
       - {series: 'streambus_cluster_can_lose_broker{job="three"}', values: 0x40}
+      - {series: 'streambus_cluster_can_lose_rack{job="three"}', values: 0x40}
+      - {series: 'streambus_cluster_can_lose_broker{job="six"}', values: 1x40}
+      - {series: 'streambus_cluster_can_lose_rack{job="six"}', values: 0x40}
     alert_rule_test:
+      - eval_time: 35m
+        alertname: StreambusCannotLoseRack
+        exp_alerts:
+          - exp_labels: {severity: warning, job: six}
+            exp_annotations:
+              summary: six would not survive the loss of a rack.
+              description: streambus cluster health names the cause and the remedy.
       - eval_time: 35m
         alertname: StreambusCannotLoseBroker
         exp_alerts:

@@ -282,6 +282,7 @@ from streambus_protocol._messages.queues import (
 )
 from streambus_protocol._messages.status import (
     BrokerCondition,
+    BrokerHost,
     BrokerStatusRequest,
     BrokerStatusResponse,
     ClusterLayout,
@@ -444,6 +445,7 @@ __all__ = [
     "BrokerCondition",
     "BrokerHeartbeatRequest",
     "BrokerHeartbeatResponse",
+    "BrokerHost",
     "BrokerInfo",
     "BrokerStatusRequest",
     "BrokerStatusResponse",

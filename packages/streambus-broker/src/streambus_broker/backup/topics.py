@@ -34,6 +34,7 @@ from streambus_broker.controller.topic_defaults import (
 )
 from streambus_broker.controller.truncations import with_truncations
 from streambus_broker.errors import BackupError
+from streambus_client.errors import NotAllowedError
 from streambus_protocol import COORDINATION_TOPIC
 
 if TYPE_CHECKING:
@@ -174,10 +175,10 @@ async def restore_topics(
         ClientError, BrokerError, OSError: As for `restore_cluster`.
     """
     plan = await _skip_completed_topics(plan, admin, names)
-    brokers = len((await admin.cluster()).brokers)
+    hosts = await _count_hosts(admin)
     for topic in plan.topics:
         config = {key: format_setting(value) for key, value in topic.overrides.items()}
-        factor = min(brokers, topic.replication_factor)
+        factor = min(hosts, topic.replication_factor)
         if int(config.get("min_insync_replicas", "-1")) > factor:
             del config["min_insync_replicas"]
         source = restore_source_tag(plan.time_ms, topic.name)
@@ -256,3 +257,13 @@ def _exclude_topics(plan: RestorePlan, topics: set[str]) -> RestorePlan:
             objects.append(saved._replace(pieces=pieces))
     left = tuple(each for each in plan.topics if each.name not in topics)
     return plan._replace(topics=left, parts=parts, objects=objects)
+
+
+async def _count_hosts(admin: AsyncAdmin) -> int:
+    """The number of hosts that can take replicas now."""
+    try:
+        members = (await admin.describe_cluster()).members
+    except NotAllowedError:  # the caller may manage topics, but not see the cluster
+        return len((await admin.cluster()).brokers)
+    able = (each for each in members if each.state == "alive" and each.replaced_by < 0)
+    return max(1, len({each.host_id or each.node_id for each in able}))

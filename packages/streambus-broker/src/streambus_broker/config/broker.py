@@ -266,8 +266,13 @@ class BrokerConfig(ConfigAliases):
     )
     rack: str = setting(
         "",
-        "rack of this broker; replicas are spread across racks, and consumers fetch from "
-        "a replica in their own rack",
+        "rack of this broker; replicas and voters are spread across racks, and consumers fetch "
+        "from a replica in their own rack",
+    )
+    host_id: str = setting(
+        "",
+        "name of the machine, if several brokers run on it; no two replicas or voters are placed "
+        "on one host; empty: this broker is a host of its own",
     )
     broker_timeout_ms: int = setting(
         1800,

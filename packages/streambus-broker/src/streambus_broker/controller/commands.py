@@ -126,6 +126,7 @@ class RegisterBroker:
         repaired_ends: (partition id, end offset) of each log that was repaired. Sent only in a
             single-broker cluster.
         listeners: The advertised listeners: see `BrokerRecord`.
+        host_id: The machine that the broker shares with others, if any.
     """
 
     broker_id: int
@@ -146,6 +147,7 @@ class RegisterBroker:
     unknown_id_max: int = _since(Feature.LOG_COMPARISON, default=0)
     repaired_ends: tuple[tuple[int, int], ...] = _since(Feature.LOG_COMPARISON, default=())
     listeners: tuple[tuple[str, str, int, bool], ...] = _since(Feature.LISTENERS, default=())
+    host_id: str | None = _since(Feature.FAILURE_DOMAINS, default=None)
 
 
 @_command(26, Feature.LOSS_REPORTS)

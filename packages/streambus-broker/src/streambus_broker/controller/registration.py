@@ -59,6 +59,7 @@ def register(state: ClusterState, index: int, command: c.RegisterBroker) -> Meta
         kafka_host=command.kafka_host,
         kafka_port=command.kafka_port,
         listeners=command.listeners,
+        host_id=command.host_id,
     )
     electable, short_logs = state.electable(broker), set(command.short_logs)
     is_proven = known is None or known.incarnation in (command.incarnation, command.stopped_cleanly)

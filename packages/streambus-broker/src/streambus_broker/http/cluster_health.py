@@ -104,13 +104,15 @@ async def _describe_links(broker: BrokerView) -> tuple[LinkDescription, ...] | N
 
 
 def health_metrics(health: ClusterHealth) -> Iterator[Metric]:
-    """Yield the three availability gauges, and the counts of findings by code."""
+    """Yield the availability gauges, and the counts of findings by code."""
     for name, text, holds in (
         ("write", "every partition accepts records with acks=all", health.can_write),
         ("read", "every acknowledged record can be read", health.can_read),
         ("lose_broker", "the cluster would survive the loss of any broker", health.can_lose_broker),
+        ("lose_rack", "the cluster would survive the loss of any rack", health.can_lose_rack),
     ):
-        yield GaugeMetricFamily(f"streambus_cluster_can_{name}", f"1 if {text}.", float(holds))
+        value = None if holds is None else float(holds)
+        yield GaugeMetricFamily(f"streambus_cluster_can_{name}", f"1 if {text}.", value)
     for name, found in (("problems", health.problems), ("warnings", health.warnings)):
         text = f"The {name} that `streambus cluster health` reports."
         family = GaugeMetricFamily(f"streambus_cluster_{name}", text, labels=["code"])

@@ -126,7 +126,7 @@ class Registration:
             if node.registration is None and not node.closing and not self._storage_failed():
                 await self._try_to_register()
                 continue
-            if self._has_unpublished_listeners():
+            if self._has_unpublished_listeners() or self._has_unpublished_host_id():
                 await self._reregister()
             await self._keepalive()
             pause_s = self._control.keepalive_s
@@ -268,19 +268,32 @@ class Registration:
             return False
         return node.state.cluster.level >= Feature.LISTENERS.level
 
+    def _has_unpublished_host_id(self) -> bool:
+        """Whether this broker registered before the cluster's level allowed a host id."""
+        node, me = self._node, self._node.registration
+        if me is None or me.host_id or not node.config.host_id:
+            return False
+        is_supported = node.state.cluster.level >= Feature.FAILURE_DOMAINS.level
+        return is_supported and not (node.closing or self._storage_failed())
+
+    async def _cluster_supports(self, feature: Feature) -> bool:
+        """Whether the cluster has a feature's level, which the local metadata may not show yet."""
+        node = self._node
+        if not node.state.cluster.cluster_id:
+            await self._quorum.propose(_bootstrap_command(node.random))
+        elif node.state.cluster.level < feature.level and not await self._quorum.catch_up(
+            REQUEST_TIMEOUT_S
+        ):
+            raise RefusedError(ErrorCode.NO_QUORUM, "the cluster's level is not known yet")
+        return node.state.cluster.level >= feature.level
+
     async def _add_listeners(self, command: c.RegisterBroker) -> c.RegisterBroker:
         """Add the listeners to a registration, if the cluster's level allows them.
 
         Otherwise the only address has to be the default listener's, because clients get it too.
         """
         node, level = self._node, Feature.LISTENERS.level
-        if not node.state.cluster.cluster_id:
-            await self._quorum.propose(_bootstrap_command(node.random))
-        elif node.state.cluster.level < level and not await self._quorum.catch_up(
-            REQUEST_TIMEOUT_S
-        ):
-            raise RefusedError(ErrorCode.NO_QUORUM, "the cluster's level is not known yet")
-        if node.state.cluster.level >= level:
+        if await self._cluster_supports(Feature.LISTENERS):
             return replace(command, listeners=node.listeners)
         if node.config.listeners:
             node.cluster_logger.warning(
@@ -311,6 +324,8 @@ class Registration:
         command = await add_recovery_info(node, quorum, command)
         if node.listeners:
             command = await self._add_listeners(command)
+        if node.config.host_id and await self._cluster_supports(Feature.FAILURE_DOMAINS):
+            command = replace(command, host_id=node.config.host_id)
         bootstrap: list[c.Command] = []
         if not node.state.cluster.cluster_id:
             bootstrap.append(_bootstrap_command(node.random))

@@ -62,6 +62,7 @@ def describe_cluster(node: Node, quorum: MetadataQuorum, listener: str) -> Descr
                 broker.replaced_by,
                 broker.level_min,
                 broker.level_max,
+                broker.host_id,
             )
         )
     unhealthy = []

@@ -15,6 +15,7 @@ from streambus_broker.quorum.describe import describe_cluster
 from streambus_broker.status.queues import QueueMonitor
 from streambus_protocol import (
     BrokerCondition,
+    BrokerHost,
     BrokerStatusResponse,
     ClusterLayout,
     ComponentHealth,
@@ -113,6 +114,7 @@ class StatusReporter:
         return ClusterLayout(
             quorum.cluster_id, cluster.controller, cluster.applied, voters, cluster.members,
             (yield from _placements(state)), bool(state.links),
+            tuple(BrokerHost(e.broker_id, e.host_id) for e in cluster.members if e.host_id),
         )  # fmt: skip
 
     def _local_conditions(self) -> Iterator[tuple[str, str]]:

@@ -55,6 +55,7 @@ class ClusterMember:
         level_min: the oldest cluster level that its release supports; -1 if the controller does
             not report it.
         level_max: the newest cluster level that its release supports.
+        host_id: the machine that it shares with other brokers; None if it is a host of its own.
     """
 
     node_id: int
@@ -71,6 +72,7 @@ class ClusterMember:
     replaced_by: int = -1
     level_min: int = -1
     level_max: int = -1
+    host_id: str | None = None
 
 
 @dataclass(frozen=True, slots=True)

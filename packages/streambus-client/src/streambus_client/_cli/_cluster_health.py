@@ -23,9 +23,9 @@ def health(
 ) -> None:
     """Check availability and fault tolerance.
 
-    Reports whether the cluster can serve writes and reads, and survive the loss of a broker. Exits
-    with code 8 if there is a problem, and describes it with its remedy on standard error. Warnings,
-    such as a lack of redundancy, do not change the exit code.
+    Reports whether the cluster can serve writes and reads, and survive the loss of a broker or a
+    rack. Exits with code 8 if there is a problem, and describes it with its remedy on standard
+    error. Warnings, such as a lack of redundancy, do not change the exit code.
     """
     with open_admin(brokers, timeout_s) as admin:
         report = admin.cluster_health()
@@ -47,6 +47,7 @@ def health(
             "can_write": report.can_write,
             "can_read": report.can_read,
             "can_lose_broker": report.can_lose_broker,
+            "can_lose_rack": report.can_lose_rack,
             "problems": [each.message for each in report.problems],
             "findings": [
                 *(_finding(each, "problem") for each in report.problems),
@@ -114,6 +115,8 @@ def _report(found: ClusterHealth) -> None:
         "can read": found.can_read,
         "can lose a broker": found.can_lose_broker,
     }
+    if found.can_lose_rack is not None:
+        responses["can lose a rack"] = found.can_lose_rack
     print_message(
         "; ".join(f"{query}: {'yes' if holds else 'no'}" for query, holds in responses.items())
     )

@@ -3,7 +3,7 @@
 Rules:
     1. A broker is considered available only if it has responded, or if a broker with a lease is
        connected to it. The metadata alone may be stale: without a quorum, no broker is fenced.
-    2. ``can_write``, ``can_read`` and ``can_lose_broker`` are each false exactly when a finding
+    2. Each answer, such as ``can_write`` or ``can_lose_rack``, is false exactly when a finding
        rules that capability out. So every negative result comes with a remedy.
     3. A lack of redundancy is a warning, because it may be intended. Its cause, such as a broker
        that is down, can still be reported as a problem.
@@ -19,6 +19,7 @@ from streambus_client._admin.cluster import PartitionTrouble
 from streambus_client._health.codes import (
     KINDS,
     LOSE_BROKER,
+    LOSE_RACK,
     READ,
     WRITE,
     describe,
@@ -26,6 +27,7 @@ from streambus_client._health.codes import (
     with_full_disk_remedies,
     without_quorum,
 )
+from streambus_client._health.domains import DomainCheck
 from streambus_client._health.report import ClusterHealth
 from streambus_client._types import BrokerHealth, ComponentStatus, TopicPartition
 from streambus_protocol import (
@@ -72,7 +74,7 @@ class _Availability(NamedTuple):
 
 
 def assess_cluster(facts: ClusterFacts) -> ClusterHealth:
-    """Decide whether clients can write and read, and whether one broker may fail.
+    """Decide whether clients can write and read, and whether one host or rack may fail.
 
     ``Admin.cluster_health`` gathers the facts and calls this function.
 
@@ -80,9 +82,10 @@ def assess_cluster(facts: ClusterFacts) -> ClusterHealth:
     """
     statuses = {node: as_status(each) for node, each in sorted(facts.statuses.items())}
     available = _available_brokers(facts, statuses)
-    partition_findings, problems = _check_partitions(facts, statuses, available)
+    domains = DomainCheck(facts.layout)
+    partition_findings, problems = _check_partitions(facts, statuses, available, domains)
     found = [
-        *_check_quorum(facts, statuses, available),
+        *_check_quorum(facts, statuses, available, domains),
         *_check_addresses(facts, statuses),
         *_check_links(facts),
         *partition_findings,
@@ -113,6 +116,11 @@ def assess_cluster(facts: ClusterFacts) -> ClusterHealth:
             len(_filter_partitions(facts, e.partitions)) for e in facts.layout.placements
         ),
         ca_key_holders=tuple(node for node in keys if keys[node]) if keys else None,
+        can_lose_rack=(
+            prevented.isdisjoint((WRITE, READ, LOSE_BROKER, LOSE_RACK))
+            if domains.has_racks
+            else None
+        ),
     )
 
 
@@ -162,7 +170,7 @@ def _can_vote(node: int, status: BrokerStatusResponse) -> bool:
 
 
 def _check_quorum(
-    facts: ClusterFacts, statuses: _Statuses, able: _Availability
+    facts: ClusterFacts, statuses: _Statuses, able: _Availability, domains: DomainCheck
 ) -> Iterator[HealthProblem]:
     layout, voters = facts.layout, set(facts.layout.voters)
     majority, missing = len(voters) // 2 + 1, voters.difference(statuses, facts.unreachable)
@@ -175,11 +183,17 @@ def _check_quorum(
         yield describe("no_controller")
     elif is_single:
         yield describe("single_broker")
+    elif domains.is_single_host and len(layout.members) > 1:
+        yield describe("single_host")
     elif voters and len(working) <= majority:
         detail = f"{len(working)} of {len(voters)} voter(s) work, and the quorum needs {majority}"
         yield describe("too_few_voters", detail, working)
+    else:
+        yield from domains.check_voters(working, majority)
     if facts.is_limited:
         yield describe("limited_view")
+    else:
+        yield from domains.check_racks()
 
 
 def _check_addresses(facts: ClusterFacts, statuses: _Statuses) -> Iterator[HealthProblem]:
@@ -250,7 +264,7 @@ def _check_broker(
 
 
 def _check_partitions(
-    facts: ClusterFacts, statuses: _Statuses, able: _Availability
+    facts: ClusterFacts, statuses: _Statuses, able: _Availability, domains: DomainCheck
 ) -> tuple[list[HealthProblem], list[PartitionTrouble]]:
     """Assess all partitions; merge those with the same problem and cause into one finding."""
     # Coordinators may still write when free disk space is below the minimum.
@@ -266,8 +280,11 @@ def _check_partitions(
             findings = dict(_check_placement(placement, brokers)) if own else {}
             if is_internal and any(WRITE in KINDS[code].prevents for code in findings):
                 findings["coordinator_unavailable"] = set()
-            if len(facts.layout.members) == 1:  # already covered by "single_broker"
+            if domains.is_single_host:  # already covered by "single_broker" or "single_host"
                 findings.pop("at_min_in_sync", None)
+            elif own:
+                in_sync = _in_sync(placement, brokers.writing)
+                findings.update(domains.check_replicas(placement, in_sync))
             for code, nodes in findings.items():
                 grouped[code, frozenset(nodes)] += (TopicPartition(*each) for each in own)
         problems += _failures(placement, names, able.serving)

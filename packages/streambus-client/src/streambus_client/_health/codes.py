@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
     from streambus_client._types import TopicPartition
 
-WRITE, READ, LOSE_BROKER = "write", "read", "lose_broker"
+WRITE, READ, LOSE_BROKER, LOSE_RACK = "write", "read", "lose_broker", "lose_rack"
 _NAMED_MAX = 5
 _REMEDIES_NEEDING_QUORUM = (
     "partition_offline",
@@ -23,6 +23,10 @@ _REMEDIES_NEEDING_QUORUM = (
     "under_min_in_sync",
     "broker_down",
     "at_min_in_sync",
+)
+_VOTES_MOVE = (
+    "The controller moves the votes once all voters work and any upgrade is finalized, but not to"
+    " a broker that `streambus cluster demote` has excluded."
 )
 _FULL_DISK_SYMPTOMS = ("under_min_in_sync", "leader_read_only", "under_replicated")
 
@@ -253,6 +257,54 @@ KINDS = {
         "Keep more replicas in sync than min_insync_replicas: bring back missing ones, or add some"
         " with `streambus topic alter {topic} --replication-factor N`.",
         (LOSE_BROKER,),
+        is_warning=True,
+    ),
+    "single_host": Kind(
+        "all brokers run on one host",
+        "To survive its loss, start brokers on two more hosts with `streambus serve --join`.",
+        (LOSE_BROKER,),
+        is_warning=True,
+    ),
+    "voters_share_host": Kind(
+        "the cluster stops if the host of the voting {brokers} fails",
+        "Keep brokers running on three hosts, and an odd number of voters. " + _VOTES_MOVE,
+        (LOSE_BROKER,),
+        is_warning=True,
+    ),
+    "replicas_share_host": Kind(
+        "{partitions} would stop without the host of {brokers}",
+        "Run `streambus cluster rebalance`. If the warning stays, bring back or add hosts.",
+        (LOSE_BROKER,),
+        is_warning=True,
+    ),
+    "rack_missing": Kind(
+        "the rack of {brokers} is unknown",
+        "Restart {brokers} with --rack, then run `streambus cluster rebalance`.",
+        (LOSE_RACK,),
+        is_warning=True,
+    ),
+    "too_few_racks": Kind(
+        "the brokers are in only {detail}; surviving the loss of any rack takes three",
+        "Start brokers in further racks, then run `streambus cluster rebalance`.",
+        (LOSE_RACK,),
+        is_warning=True,
+    ),
+    "voters_share_rack": Kind(
+        "the cluster stops if the rack of the voting {brokers} fails",
+        "Keep brokers running in three racks, and an odd number of voters. " + _VOTES_MOVE,
+        (LOSE_RACK,),
+        is_warning=True,
+    ),
+    "replicas_share_rack": Kind(
+        "{partitions} would stop without the rack of {brokers}",
+        "Run `streambus cluster rebalance`. If the warning stays, bring back or add brokers in"
+        " other racks, or lower min_insync_replicas.",
+        (LOSE_RACK,),
+        is_warning=True,
+    ),
+    "replicas_misplaced": Kind(
+        "{partitions} {has} more replicas on one host or in one rack than necessary",
+        "Run `streambus cluster rebalance`.",
         is_warning=True,
     ),
     "reassigning": Kind(

@@ -52,8 +52,8 @@ class HealthProblem:
         code: its kind, such as ``partition_offline``; stable across releases.
         message: a human-readable description.
         remedy: what to do about it. Commands are enclosed in backticks.
-        prevents: the capabilities that this problem removes, among ``write``, ``read`` and
-            ``lose_broker`` (tolerating the loss of one broker).
+        prevents: the capabilities that this problem removes, among ``write``, ``read``,
+            ``lose_broker`` (tolerating the loss of one broker) and ``lose_rack``.
         brokers: the node ids concerned; for an offline partition, the brokers that its leader
             election is waiting for.
         partitions: the partitions concerned.
@@ -75,7 +75,7 @@ class ClusterHealth:
         can_write: whether every partition accepts records with ``acks="all"``.
         can_read: whether every acknowledged record can be read, by consumer groups too.
         can_lose_broker: whether ``can_write`` and ``can_read`` would still be true after the loss
-            of any one broker.
+            of any one broker, together with all brokers that have its ``host_id``.
         problems: faults that need an operator, the worst first.
         warnings: findings that may be intended or transient, such as a single broker.
         brokers: the component health of each broker, except fenced brokers that do not respond.
@@ -83,6 +83,8 @@ class ClusterHealth:
         partition_count: how many partitions were assessed.
         ca_key_holders: the responding brokers that have ``ca.key``; None if no broker is known to
             use certificates.
+        can_lose_rack: whether ``can_write`` and ``can_read`` would still be true after the loss of
+            any one rack; None if no broker has a rack.
     """
 
     can_write: bool
@@ -94,6 +96,7 @@ class ClusterHealth:
     troubles: tuple[PartitionTrouble, ...]
     partition_count: int
     ca_key_holders: tuple[int, ...] | None
+    can_lose_rack: bool | None = None
 
     @property
     def healthy(self) -> bool:

@@ -147,7 +147,7 @@ APIS: dict[int, Api] = {
             cm.OffsetForLeaderEpochRequest,
             cm.OffsetForLeaderEpochResponse,
         ),
-        Api(ApiKey.DESCRIBE_CLUSTER, 0, 2, cm.DescribeClusterRequest, cm.DescribeClusterResponse),
+        Api(ApiKey.DESCRIBE_CLUSTER, 0, 3, cm.DescribeClusterRequest, cm.DescribeClusterResponse),
         Api(ApiKey.ALTER_MEMBER, 0, 0, cm.AlterMemberRequest, cm.AlterMemberResponse),
         Api(ApiKey.REASSIGN, 0, 0, cm.ReassignRequest, cm.ReassignResponse),
         Api(
@@ -190,7 +190,7 @@ APIS: dict[int, Api] = {
             om.AlterClientQuotasResponse,
         ),
         Api(ApiKey.READ_AUDIT, 0, 0, om.ReadAuditRequest, om.ReadAuditResponse),
-        Api(ApiKey.BROKER_STATUS, 0, 0, sm.BrokerStatusRequest, sm.BrokerStatusResponse),
+        Api(ApiKey.BROKER_STATUS, 0, 1, sm.BrokerStatusRequest, sm.BrokerStatusResponse),
         Api(ApiKey.ALTER_SETTINGS, 0, 0, om.AlterSettingsRequest, om.AlterSettingsResponse),
         Api(ApiKey.GROUP_HEARTBEAT, 0, 1, gm.GroupHeartbeatRequest, gm.GroupHeartbeatResponse),
         Api(ApiKey.COMMIT_OFFSETS, 0, 0, gm.CommitOffsetsRequest, gm.CommitOffsetsResponse),

@@ -81,7 +81,7 @@ class ClusterMember(NamedTuple):
     number of metadata log entries that the broker lacks; -1 if the responding broker does not know.
     ``pending``: a pending change of its role, and what the change waits for. ``replaced_by``: the
     id of this broker's replacement. ``level_min`` and ``level_max``: the cluster versions that its
-    release supports.
+    release supports. ``host_id``: the machine that it shares with other brokers.
     """
 
     broker_id: Int32
@@ -98,6 +98,7 @@ class ClusterMember(NamedTuple):
     replaced_by: Annotated[Int32, Since(1)] = -1
     level_min: Annotated[Int32, Since(2)] = -1
     level_max: Annotated[Int32, Since(2)] = -1
+    host_id: Annotated[str | None, Since(3)] = None
 
 
 class PartitionTrouble(NamedTuple):

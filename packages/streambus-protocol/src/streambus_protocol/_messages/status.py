@@ -1,9 +1,11 @@
 """Messages of the BROKER_STATUS API, which supplies the data for cluster health checks."""
 
+from typing import Annotated
+
 from streambus_protocol._messages.cluster import ClusterMember
 from streambus_protocol._messages.data import HealthResponse
 from streambus_protocol._tuples import NamedTuple
-from streambus_protocol._wire.shape import Int32, Int64
+from streambus_protocol._wire.shape import Int32, Int64, Since
 
 
 class BrokerStatusRequest(NamedTuple):
@@ -54,6 +56,13 @@ class PartitionPlacement(NamedTuple):
     partitions: tuple[PartitionName, ...]
 
 
+class BrokerHost(NamedTuple):
+    """A broker that has the setting ``host_id``."""
+
+    broker_id: Int32
+    host_id: str
+
+
 class ClusterLayout(NamedTuple):
     """A broker's copy of the metadata, up to the log index ``applied``.
 
@@ -67,6 +76,7 @@ class ClusterLayout(NamedTuple):
     members: tuple[ClusterMember, ...]
     placements: tuple[PartitionPlacement, ...]
     has_links: bool
+    hosts: Annotated[tuple[BrokerHost, ...], Since(1)] = ()
 
 
 class BrokerStatusResponse(NamedTuple):

@@ -100,6 +100,7 @@ async def overview(page: PageRequest) -> Context:
         if name.startswith("__")
         for each in topic.partitions
     ]
+    sees_racks = sees_cluster and health.can_lose_rack is not None
     return {
         "title": "Overview",
         "worries": alerts,
@@ -107,6 +108,7 @@ async def overview(page: PageRequest) -> Context:
             "Can write": health.can_write,
             "Can read": health.can_read,
             **({"Can lose a broker": health.can_lose_broker} if sees_cluster else {}),
+            **({"Can lose a rack": health.can_lose_rack} if sees_racks else {}),
         },
         "warnings": [_alert(each) for each in health.warnings if sees_cluster or each.partitions],
         "calm": _healthy_summary(page),

@@ -91,7 +91,7 @@ def members(
     """Show all brokers, running or not.
 
     Shows each broker's state, its role in the metadata quorum, and its leader and replica counts.
-    Metadata lag, rack and pending changes are shown if present.
+    Metadata lag, rack, host and pending changes are shown if present.
     """
     with open_admin(brokers, timeout_s) as admin:
         described = admin.describe_cluster()
@@ -107,7 +107,7 @@ def member_rows(members: Iterable[ClusterMember]) -> list[dict[str, object]]:
         [
             {
                 "node": each.node_id, "address": f"{each.host}:{each.port}", "rack": each.rack,
-                "state": each.state, "role": each.role,
+                "host": each.host_id, "state": each.state, "role": each.role,
                 "leads": each.leaders, "holds": each.replicas,
                 "behind": each.metadata_lag if each.metadata_lag > 0 else None,
                 "pending": each.pending,
@@ -259,8 +259,8 @@ def rebalance(
 ) -> None:
     """Spread replicas and leaders evenly.
 
-    Uses the fewest moves, and respects racks. Replicas are copied in the background: see
-    `streambus cluster copies`.
+    First separates replicas that share a host or a rack. Replicas are copied in the background:
+    see `streambus cluster copies`.
     """
     with open_admin(brokers, timeout_s) as admin:
         moves = admin.rebalance(dry_run=dry_run, leaders_only=leaders_only)
@@ -287,7 +287,7 @@ def add(
     Waits for the broker to join and to catch up, then promotes it.
 
     The broker itself is started with `streambus serve --node-id N --join HOST:PORT`. The cluster
-    finishes the change even if this command is interrupted.
+    finishes the change even if this command is interrupted. A timeout withdraws the promotion.
     """
     import time
 
@@ -320,7 +320,9 @@ def add(
                 )
                 return
             if time.monotonic() > deadline:
-                print_message(f"timed out after {timeout_s:g} s")
+                if requested:
+                    admin.alter_member(node, "demote")
+                print_message(f"timed out after {timeout_s:g} s; broker {node} is not promoted")
                 raise typer.Exit(int(ExitCode.UNREACHABLE))
             time.sleep(0.25)
 

@@ -32,7 +32,7 @@ from streambus_client.errors import (
     TopicExistsError,
     TopicNotFoundError,
 )
-from streambus_protocol import SHARE_KIND
+from streambus_protocol import SHARE_KIND, FailureDomains
 
 app = typer.Typer(
     help="Create, list, describe, alter, empty and delete topics.",
@@ -180,6 +180,19 @@ def describe(
     )
 
 
+def _warn_of_shared_domains(
+    admin: Admin, targets: dict[TopicPartition, tuple[int, ...] | None]
+) -> None:
+    with suppress(NotAllowedError):  # the caller may manage topics, but not see the cluster
+        members = admin.describe_cluster().members
+        domains = FailureDomains((each.node_id, each.rack, each.host_id) for each in members)
+        for where, replicas in targets.items():
+            if replicas and domains.host_count(replicas) < len(set(replicas)):
+                print_message(f"warning: replicas of {where} would share a host")
+            elif replicas and domains.find_swap(replicas, replicas, domains.racks.keys()):
+                print_message(f"warning: replicas of {where} would share a rack")
+
+
 def _parse_assignment(topic: str, text: str) -> tuple[TopicPartition, tuple[int, ...] | None]:
     """Read ``PARTITION:NODE,NODE,...`` or ``PARTITION:cancel``."""
     number, _, nodes = text.partition(":")
@@ -240,7 +253,9 @@ def alter(
             if replication_factor is not None:
                 admin.set_replication_factor(name, replication_factor)
             else:
-                admin.reassign(dict(_parse_assignment(name, text) for text in assignment or []))
+                targets = dict(_parse_assignment(name, text) for text in assignment or [])
+                _warn_of_shared_domains(admin, targets)
+                admin.reassign(targets)
         print_message(
             f"replicas of topic {name} are being moved; see `streambus topic describe {name}`"
         )
