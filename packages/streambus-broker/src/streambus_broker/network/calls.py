@@ -6,11 +6,13 @@ import asyncio
 import os
 import sys
 from concurrent.futures import ThreadPoolExecutor
+from contextvars import ContextVar
 from functools import cache
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
+from streambus_broker.errors import RefusedError
 from streambus_broker.network.connection import error_frame, response_frame
-from streambus_protocol import encode_message, encode_message_parts
+from streambus_protocol import ErrorCode, encode_message, encode_message_parts
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Sequence
@@ -264,6 +266,43 @@ class Call:
     def encode_error(self, code: int, detail: str) -> bytes:
         """Build an error response for the whole request."""
         return error_frame(self.api, self.version, self.correlation_id, code, detail)
+
+
+class PendingChange:
+    """A context in which a handler prepares a client's change of the metadata.
+
+    A client closes its connection when a request times out, and reports a failure. The change must
+    not start after that. Once its first command is proposed, the others follow in any case, so
+    that no change stays half done.
+
+    Attributes:
+        connection: The client's connection; None once the change has started or the handler ended.
+    """
+
+    __slots__ = ("connection",)
+
+    def __init__(self, connection: Connection) -> None:
+        self.connection: Connection | None = connection
+
+    def __enter__(self) -> None:
+        PENDING_CHANGE.set(self)
+
+    def __exit__(self, *_: object) -> None:
+        self.connection = None  # tasks that the handler started keep the context
+
+    def start(self) -> None:
+        """Record that the change starts now.
+
+        Raises:
+            RefusedError: The client has disconnected.
+        """
+        if self.connection is not None and self.connection.transport.is_closing():
+            detail = "the client has disconnected; nothing was changed"
+            raise RefusedError(ErrorCode.REQUEST_TIMED_OUT, detail)
+        self.connection = None
+
+
+PENDING_CHANGE: ContextVar[PendingChange | None] = ContextVar("pending_change", default=None)
 
 
 def encode_generic(message: Any, call: Call) -> bytes:

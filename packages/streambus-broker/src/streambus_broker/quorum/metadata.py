@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -30,6 +31,7 @@ from streambus_broker.controller.setting_changes import check_level
 from streambus_broker.controller.state import ClusterState
 from streambus_broker.controller.validation import check_changes, check_command
 from streambus_broker.errors import RefusedError, UncertainError
+from streambus_broker.network.calls import PENDING_CHANGE
 from streambus_broker.network.peers import PeerError
 from streambus_broker.quorum.identity import store_cluster_id, stored_cluster_id
 from streambus_broker.quorum.raft_log import TreeLogStorage
@@ -221,6 +223,7 @@ class MetadataQuorum:
             credentials=credentials,
         )
         self._shared_timeout = SharedTimeout(_RESPONSE_TIMEOUT_S)
+        self._committed_s = -math.inf  # when a proposal of this broker was last committed
         self._configured_addresses = origin.addresses
         for member, address in origin.addresses.items():
             self.transport.set_peer(member, address)
@@ -548,6 +551,9 @@ class MetadataQuorum:
     ) -> tuple[Any, list[str]]:
         """Propose a command like `propose`, and return its warnings as well as its result."""
         self._check_level(command)
+        if (change := PENDING_CHANGE.get()) is not None and change.connection is not None:
+            await self._confirm_majority()
+            change.start()
         encoded, server = encode_command(command), self.server
         proposed = (
             server.propose(encoded) if term is None else server.propose_in_term(encoded, term)
@@ -562,9 +568,21 @@ class MetadataQuorum:
             raise RefusedError(
                 ErrorCode.NO_QUORUM, f"the metadata cannot change now: {exc}"
             ) from exc
+        self._committed_s = self._loop.time()
         if code:
             raise RefusedError(ErrorCode(code), detail)
         return response, warnings
+
+    async def _confirm_majority(self) -> None:
+        """Wait for a majority: without one, a logged command would commit only after the outage.
+
+        Raises:
+            RefusedError: No majority has responded.
+        """
+        is_confirmed = self._loop.time() - self._committed_s < TICK_S
+        if not (is_confirmed or await self.catch_up(_RESPONSE_TIMEOUT_S)):
+            detail = f"the metadata cannot change now: {self.no_quorum_reason()}"
+            raise RefusedError(ErrorCode.NO_QUORUM, detail)
 
     def _check_level(self, command: Command) -> None:
         """Refuse a command that an older release in this cluster could not apply.

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -18,7 +19,7 @@ from streambus_broker.controller.settings import (
     parse_cluster_settings,
     parse_level,
 )
-from streambus_broker.errors import RefusedError
+from streambus_broker.errors import RefusedError, UncertainError
 from streambus_broker.network.calls import run_in_thread
 from streambus_broker.network.peers import NotConnectedError, PeerError
 from streambus_broker.partitions.catch_up import is_catching_up, progress_of
@@ -303,12 +304,16 @@ class OperationsApi:
             now = _stable_assignments(state)
             plan = {at: after for at, after in plan.items() if now.get(at) == settled[at]}
         moves = tuple(PlannedMove(*at, settled[at], after) for at, after in plan.items())
+        election = c.ElectLeaders(None, unclean=False)
         try:
             if moves and not request.dry_run:
                 reassignments = tuple((*where, after) for where, after in plan.items())
                 await self._quorum.propose(c.Reassign(reassignments))
-            if not request.dry_run:
-                elected = await self._quorum.propose(c.ElectLeaders(None, unclean=False))
+                # The moves have begun, and the controller repeats a failed election by itself.
+                with suppress(RefusedError, UncertainError):
+                    elected = await self._quorum.propose(election)
+            elif not request.dry_run:
+                elected = await self._quorum.propose(election)
         except RefusedError as error:
             return RebalanceResponse(error.code, error.detail, (), 0)
         return RebalanceResponse(0, None, moves, elected)

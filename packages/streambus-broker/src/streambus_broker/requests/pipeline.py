@@ -28,6 +28,7 @@ from streambus_broker.errors import RefusedError, UncertainError
 from streambus_broker.network.calls import (
     Call,
     DeferredResponse,
+    PendingChange,
     TimeSlice,
     encode_generic,
     encode_incrementally,
@@ -483,8 +484,9 @@ class Pipeline:
         self, deferred: DeferredResponse, call: Call, coroutine: Coroutine[Any, Any, Any]
     ) -> None:
         try:
-            meter = call.meter
-            response = await (coroutine if meter is None else self._metered(meter, coroutine))
+            meter, row = call.meter, self._by_api.get(call.api)
+            with PendingChange(call.connection) if row and row.changes else nullcontext():
+                response = await (coroutine if meter is None else self._metered(meter, coroutine))
             await encode_incrementally(
                 response, call, TimeSlice(self._server, self._server.steady_s)
             )
