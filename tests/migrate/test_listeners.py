@@ -3,14 +3,18 @@
 from __future__ import annotations
 
 import itertools
+import tomllib
 
 import pytest
+from typer.testing import CliRunner
 
+from streambus_broker import BrokerConfig
+from streambus_migrate.cli import app
 from streambus_migrate.config.conversion import Conversion, convert
 from streambus_migrate.config.kinds import TABLES
 from streambus_migrate.config.properties import parse
 
-OPENING = {"listen", "advertise"}
+OPENING = {"listen", "advertise", "listeners", "advertised_listeners"}
 
 
 def converted(kind: str, *lines: str) -> Conversion:
@@ -34,6 +38,7 @@ def converted(kind: str, *lines: str) -> Conversion:
             "listener.security.protocol.map=PLAINTEXT:PLAINTEXT,CONTROLLER:SSL",
         ],
         ["listeners=SSL://:9092"],
+        ["listeners=PLAINTEXT://:1,SSL://:2", "advertised.listeners=SSL://h:2"],
         ["listener.security.protocol.map=INTERNAL:SASL_SSL"],
         ["security.inter.broker.protocol=SASL_PLAINTEXT"],
     ],
@@ -80,3 +85,47 @@ def test_clients_are_not_downgraded_to_plaintext(kind: str, lines: list[str]) ->
     found = converted(kind, *lines)
     assert not found.complete
     assert "brokers" not in found.settings
+
+
+def test_listeners_are_matched_by_name():
+    found = converted(
+        "server",
+        "listeners=HOST://:9092,QUORUM://:9093,INSIDE://:29092,KAFKA://[::1]:1",
+        "advertised.listeners=inside://kafka:29092,HOST://localhost:9092",
+        "listener.security.protocol.map=HOST:PLAINTEXT,INSIDE:PLAINTEXT,KAFKA:PLAINTEXT",
+        "inter.broker.listener.name=INSIDE",
+        "controller.listener.names=QUORUM",
+    )
+    assert found.complete
+    config = BrokerConfig(**found.settings, insecure=True)
+    assert config.listen == "0.0.0.0:29092"
+    assert config.advertised_addresses() == {
+        "default": "kafka:29092",
+        "host": "localhost:9092",
+        "kafka-listener": "[::1]:1",
+    }
+
+
+@pytest.mark.parametrize(
+    "protection",
+    [
+        "",
+        "tls: true",
+        "type: route",
+        "tls: false, authentication: {type: oauth}",
+        "tls: false, networkPolicyPeers: [{}]",
+    ],
+)
+def test_strimzi_listeners_are_converted_unless_protected(protection, tmp_path):
+    source, output = tmp_path / "kafka.yaml", tmp_path / "broker.toml"
+    source.write_text(
+        "apiVersion: kafka.strimzi.io/v1\nkind: Kafka\nspec:\n kafka:\n  listeners:\n"
+        f"  - {{name: external, port: 9094, {protection or 'tls: false'}}}\n"
+        "  - {name: plain, port: 9092, type: internal, tls: false}\n"
+    )
+    assert CliRunner().invoke(app, ["config", str(source), "--output", str(output)]).exit_code == 7
+    text = output.read_text()
+    found = {key: value for key, value in tomllib.loads(text).items() if key in OPENING}
+    expected = {"listen": "0.0.0.0:9092", "listeners": "external://0.0.0.0:9094"}
+    assert found == ({} if protection else expected)
+    assert ("advertised_listeners" in text) == (not protection)

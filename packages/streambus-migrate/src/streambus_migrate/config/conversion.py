@@ -81,7 +81,8 @@ class Conversion:
 def convert(section: Section, table: Table) -> Conversion:
     """Convert every entry, and collect the findings and settings."""
     last = {entry.key: entry for entry in section.entries if not entry.unset}
-    withheld = table.withheld({key: entry.value.strip() for key, entry in last.items()})
+    values = {key: entry.value.strip() for key, entry in last.items()}
+    withheld, dependent = table.withheld(values), table.dependent(values)
     findings: list[Finding] = []
     applied: dict[int, Rule] = {}
     for entry in section.entries:
@@ -93,7 +94,7 @@ def convert(section: Section, table: Table) -> Conversion:
         if winner is not entry:
             findings.append(_overridden(entry, f"line {winner.line} sets it again"))
             continue
-        rules = table.find(entry.key)
+        rules = dependent.get(entry.key) or table.find(entry.key)
         for rule in rules:
             applied[len(findings)] = rule
             finding = _finding(entry, rule, table)

@@ -8,7 +8,7 @@ from __future__ import annotations
 import re
 from typing import TYPE_CHECKING, NamedTuple
 
-from streambus_migrate.config.properties import Note, Section
+from streambus_migrate.config.properties import Entry, Note, Section
 from streambus_migrate.config.rules import Disposition
 from streambus_migrate.config.topic_keys import NO_TIERING
 from streambus_migrate.config.yaml_file import is_null, kafka_text, line_of, text_of
@@ -39,8 +39,8 @@ _NOT_NEEDED = {
 }
 _NOT_SUPPORTED = {
     "listeners": (
-        "addresses, TLS and logins are not carried over, so the broker listens on loopback: set"
-        f" listen and kafka_listen, or {_CHART}"
+        "TLS, logins and access rules are not carried over, so the broker listens on loopback: set"
+        f" listen and listeners, or securitySecret and externalAdvertise in {_CHART}"
     ),
     "authorization": "ACLs are not settings: `streambus migrate acls` copies them",
     "clusterCa clientsCa": "certificates are not carried over: see `streambus security init`",
@@ -134,7 +134,9 @@ def read_cluster(file: YamlFile, cluster: Resource, pools: Sequence[Resource]) -
     """
     spec = file.mapping(cluster.node, "spec")
     kafka = file.mapping(spec.pop("kafka", None))
-    given, entries = file.settings(kafka.pop("config", None)), []
+    given, entries = file.settings(kafka.pop("config", None)), _listeners(file, kafka)
+    if entries:
+        del kafka["listeners"]
     notes = [*_notes("spec", spec), *_notes("spec.kafka", kafka)]
     for entry in given:
         if entry.key.startswith(_SET_BY_OPERATOR):
@@ -149,6 +151,28 @@ def read_cluster(file: YamlFile, cluster: Resource, pools: Sequence[Resource]) -
         if "broker" in map(text_of, file.sequence(fields.get("roles"))):
             brokers += _count(file, fields.get("replicas"))
     return Section(cluster.title, "server", tuple(entries), notes=tuple(notes), brokers=brokers)
+
+
+def _listeners(file: YamlFile, kafka: Mapping[str, yaml.Node]) -> list[Entry]:
+    """Express the listeners as Kafka's settings; empty if any is protected or malformed."""
+    listeners = [file.mapping(each) for each in file.sequence(kafka.get("listeners"))]
+    is_open = is_null(kafka.get("authorization")) and all(
+        each.keys() <= {"name", "port", "type", "tls", "configuration"}
+        and "tls" in each
+        and kafka_text(each["tls"]) == "false"
+        and re.fullmatch(r"[a-z0-9]{1,25}", text_of(each.get("name")))
+        for each in listeners
+    )
+    if not (listeners and is_open):
+        return []
+    listeners.sort(key=lambda each: text_of(each.get("type")) != "internal")
+    ports = [(text_of(each["name"]), text_of(each.get("port"))) for each in listeners]
+    settings = {
+        "listeners": ",".join(f"{name}://:{port}" for name, port in ports),
+        "listener.security.protocol.map": ",".join(f"{name}:PLAINTEXT" for name, _ in ports),
+        "inter.broker.listener.name": ports[0][0],
+    }
+    return [Entry(line_of(kafka["listeners"]), key, value) for key, value in settings.items()]
 
 
 def _notes(prefix: str, fields: Mapping[str, yaml.Node]) -> Iterator[Note]:

@@ -52,6 +52,10 @@ def _port(address: str) -> str:
     return address.rpartition(":")[2]
 
 
+def _named(settings: Mapping[str, Value], key: str) -> dict[str, str]:
+    return dict(each.split("://", 1) for each in items(str(settings.get(key, ""))))
+
+
 def _addresses(settings: Mapping[str, Value]) -> Iterator[Finding]:
     listen = str(settings.get("listen", _DEFAULTS["listen"]))
     advertise = str(settings.get("advertise", listen))
@@ -61,14 +65,24 @@ def _addresses(settings: Mapping[str, Value]) -> Iterator[Finding]:
         yield _missing("listen", f"the broker would advertise {advertise}, but listen on {listen}")
     if is_wildcard(advertise):
         yield _missing("advertise", "set it to the HOST:PORT at which clients reach this broker")
-    if not is_loopback(listen):
+    named, advertised = _named(settings, "listeners"), _named(settings, "advertised_listeners")
+    for name, address in (named | advertised).items():
+        if name not in named:
+            yield _missing("listeners", f"{name} is advertised: add {name}://HOST:PORT")
+        elif is_wildcard(address):
+            reason = f"add {name}://HOST:PORT, where that listener's clients reach this broker"
+            yield _missing("advertised_listeners", reason)
+    bound = [listen, *named.values()]
+    if exposed := ", ".join(each for each in bound if not is_loopback(each)):
         yield _missing(
             "security",
-            f"other machines can reach {listen}: create certificates with `streambus security"
+            f"other machines can reach {exposed}: create certificates with `streambus security"
             " init`, or accept the risk with insecure = true",
         )
-    if _port(listen) == _HTTP_PORT:
-        yield _missing("http", f"choose another address: listen uses its default port {_HTTP_PORT}")
+    if _HTTP_PORT in map(_port, bound):
+        yield _missing(
+            "http", f"choose another address: a listener uses its default port {_HTTP_PORT}"
+        )
 
 
 def _quorum(section: Section, converted: Mapping[str, Value]) -> Iterator[Finding]:

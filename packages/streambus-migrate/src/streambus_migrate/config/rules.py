@@ -107,6 +107,8 @@ class Table:
         pairs: Pairs of settings in which the first must not exceed the second.
         withheld: Given a file's Kafka settings, returns the StreamBus settings to omit because they
             would expose a protected listener, each with the reason.
+        dependent: Given a file's Kafka settings, returns the rules of the keys whose conversion
+            depends on other keys. They replace those in ``rules``.
     """
 
     kind: str
@@ -116,6 +118,7 @@ class Table:
     defaults: Mapping[str, str] = field(default_factory=dict)
     pairs: tuple[tuple[str, str], ...] = ()
     withheld: Callable[[Mapping[str, str]], Mapping[str, str]] = lambda values: {}  # noqa: ARG005 - nothing is
+    dependent: Callable[[Mapping[str, str]], Mapping[str, Sequence[Rule]]] = lambda _: {}
 
     def find(self, key: str) -> Sequence[Rule]:
         """Return the rules for a key, by name or by prefix; none if it is unknown."""

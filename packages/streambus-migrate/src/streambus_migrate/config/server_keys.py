@@ -23,7 +23,7 @@ from streambus_migrate.config.server_conversions import (
     unlimited_bytes,
 )
 from streambus_migrate.config.server_internal_keys import internal_rows
-from streambus_migrate.config.server_listeners import advertise, listen, unsafe_settings
+from streambus_migrate.config.server_listeners import listener_rows, unsafe_settings
 from streambus_migrate.config.server_security_keys import security_rows
 from streambus_migrate.config.topic_keys import INT64_MAX, REPLICA_COUNT, definition_rows
 from streambus_migrate.config.values import boolean, hours, integer, minutes, text
@@ -38,6 +38,8 @@ SERVER_TARGETS = {
     "data_dir": Target(str, default="streambus-data"),
     "listen": Target(str, default="127.0.0.1:9092"),
     "advertise": Target(str, default=""),
+    "listeners": Target(str, default=""),
+    "advertised_listeners": Target(str, default=""),
     "request_bytes_max": Target(int, 64 * KIB, GIB, default=16 * MIB),
     "connections_max": Target(int, 1, 1_000_000, default=10_000),
     "connections_per_address_max": Target(int, 1, 1_000_000, default=256),
@@ -67,7 +69,7 @@ _FILE_DEFAULTS = (
 )  # fmt: skip
 """The topic settings whose default a broker's file can hold. New settings are never among them."""
 
-PER_LISTENER = "settings apply to listen and kafka_listen alike, not to one listener"
+PER_LISTENER = "settings apply to all listeners alike"
 UNSUPPORTED_PREFIXES = {
     "confluent.": "belongs to Confluent Platform, not to Kafka",
     "config.providers": "config providers are not supported; write the values into the file",
@@ -79,14 +81,7 @@ UNSUPPORTED_PREFIXES = {
 
 
 def _network() -> Rows:
-    listener_note = (
-        "the listener for StreamBus's clients; for Kafka's clients set kafka_listen, on another "
-        "port; no controller listener is needed"
-    )
-    yield from maps_to("listeners", "listen", listen, listener_note)
-    yield from maps_to(
-        "advertised.listeners", "advertise", advertise, "for Kafka's clients set kafka_advertise"
-    )
+    yield from listener_rows({})
     yield from not_supported(
         "replaced by listeners in Kafka too; set listen = HOST:PORT",
         "port host.name advertised.port advertised.host.name",
@@ -185,6 +180,7 @@ SERVER = Table(
     families=_prefix_rules(),
     defaults={"auto.create.topics.enable": "true"},
     withheld=unsafe_settings,
+    dependent=lambda values: table(listener_rows(values)),
     rules=table(_defaults_of_resources())
     | table(_network(), _topics(), _identity(), internal_rows(), security_rows()),
 )

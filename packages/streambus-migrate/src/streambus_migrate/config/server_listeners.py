@@ -1,9 +1,11 @@
-"""Converts the client listener's address, unless that would expose a protected listener.
+"""Converts listeners, unless that would expose a protected listener.
+
+The inter-broker listener becomes ``listen``, and the others keep their names in ``listeners``.
 
 A Kafka listener has a name and a security protocol. The protocol follows from the name, or from
-``listener.security.protocol.map``. TLS, SASL and ACLs are not carried over. The ``listen`` and
-``advertise`` settings are therefore omitted for a listener that uses any of them. The broker then
-listens only on loopback until an operator configures an address.
+``listener.security.protocol.map``. TLS, SASL and ACLs are not carried over. All addresses are
+therefore omitted if a listener uses any of them. The broker then listens only on loopback until an
+operator configures an address.
 
 Source: KafkaConfig.effectiveListenerSecurityProtocolMap of Kafka 3.9.
 """
@@ -11,8 +13,10 @@ Source: KafkaConfig.effectiveListenerSecurityProtocolMap of Kafka 3.9.
 from __future__ import annotations
 
 import ipaddress
+from functools import partial
 from typing import TYPE_CHECKING
 
+from streambus_migrate.config.rules import Rows, maps_to
 from streambus_migrate.config.values import (
     InvalidValueError,
     NoCounterpartError,
@@ -26,7 +30,8 @@ if TYPE_CHECKING:
 ALL_ADDRESSES = "0.0.0.0"  # noqa: S104 - what an empty host means in Kafka
 PLAIN = "PLAINTEXT"
 PROTOCOLS = {name: name for name in (PLAIN, "SSL", "SASL_PLAINTEXT", "SASL_SSL")}
-SETTINGS = ("listen", "advertise")
+SETTINGS = ("listen", "advertise", "listeners", "advertised_listeners")
+_RESERVED_NAMES = {"DEFAULT": "default-listener", "KAFKA": "kafka-listener"}
 
 SECURITY_NOT_CONVERTED = (
     "TLS and SASL are not carried over, and no plaintext listener replaces them: see `streambus "
@@ -42,26 +47,22 @@ ACLS_NOT_CONVERTED = (
 )
 
 
-def listen(value: str) -> str:
-    """Convert ``listeners`` to the address of the single listener that serves clients."""
-    return _client_address(
-        value,
-        "the broker has one listener for each protocol: set listen for StreamBus's"
-        " clients and kafka_listen for Kafka's",
-    )
-
-
-def advertise(value: str) -> str:
-    """Convert ``advertised.listeners`` to the advertised address of the client listener."""
-    address = _client_address(
-        value, "a broker has one address for each protocol: set advertise and kafka_advertise"
-    )
-    if is_wildcard(address):
-        raise NoCounterpartError(
-            "it names no host, and StreamBus does not look up the machine's name as Kafka does:"
-            " set advertise to the HOST:PORT at which clients reach this broker"
-        )
-    return address
+def listener_rows(values: Mapping[str, str]) -> Rows:
+    """The rules for ``listeners`` and ``advertised.listeners``, given all of a file's settings."""
+    names = _client_names(values, "listeners") or _client_names(values, "advertised.listeners")
+    chosen = values.get("inter.broker.listener.name", "").upper() or PLAIN
+    main = chosen if chosen in names else min(names, default=PLAIN)
+    note = "for native and Kafka clients; no controller listener is needed"
+    for key, single, several in (
+        ("listeners", "listen", "listeners"),
+        ("advertised.listeners", "advertise", "advertised_listeners"),
+    ):
+        own = _client_names(values, key)
+        others = [name for name in own if name != main]
+        if main in own or not others:
+            yield from maps_to(key, single, partial(_address, key, main), note)
+        if others:
+            yield from maps_to(key, several, partial(_named_addresses, key, others))
 
 
 def is_wildcard(address: str) -> bool:
@@ -110,8 +111,8 @@ def _protection(values: Mapping[str, str]) -> str:
     used = [values.get("security.inter.broker.protocol", PLAIN).upper() or PLAIN]
     for key in ("listeners", "advertised.listeners"):
         for item in items(values.get(key, "")):
-            name = item.partition("://")[0].upper() if "://" in item else PLAIN
-            used.append(protocols.get(name, PLAIN if _is_controller(name) else ""))
+            name = _name(item)
+            used.append(protocols.get(name, PLAIN if _is_controller(values, name) else ""))
     if any(protocol not in (PLAIN, "") for protocol in used):
         return SECURITY_NOT_CONVERTED
     if "" in used:
@@ -125,21 +126,45 @@ def _protocols(value: str) -> dict[str, str]:
     return {name.strip(): protocol.strip() or "?" for name, _, protocol in pairs}
 
 
-def _is_controller(name: str) -> bool:
-    return "CONTROLLER" in name.upper()
+def _name(item: str) -> str:
+    return item.partition("://")[0].upper() if "://" in item else PLAIN
 
 
-def _client_address(value: str, too_many_message: str) -> str:
-    """Find the one listener that serves clients."""
-    addresses = [endpoint(item) for item in items(value)]
-    if not addresses:
+def _is_controller(values: Mapping[str, str], name: str) -> bool:
+    keys = ("controller.listener.names", "control.plane.listener.name")
+    return "CONTROLLER" in name or any(name in items(values.get(key, "").upper()) for key in keys)
+
+
+def _client_names(values: Mapping[str, str], key: str) -> list[str]:
+    names = map(_name, items(values.get(key, "")))
+    return [name for name in names if not _is_controller(values, name)]
+
+
+def _named_addresses(key: str, names: list[str], value: str) -> str:
+    return ",".join(
+        f"{_RESERVED_NAMES.get(name, name.lower())}://{_address(key, name, value)}"
+        for name in names
+    )
+
+
+def _address(key: str, name: str, value: str) -> str:
+    """Find one listener's ``HOST:PORT`` in the value of ``key``."""
+    endpoints = {_name(item): endpoint(item) for item in items(value)}
+    if not endpoints:
         raise InvalidValueError("names no listener")
-    clients = [part for part in addresses if not _is_controller(part[0])]
-    if not clients:
+    if len(endpoints) < len(items(value)):
+        raise InvalidValueError("names a listener twice")
+    if name not in endpoints:
         raise NoCounterpartError(
             "there is no separate controller process; brokers act as controllers"
         )
-    if len(clients) > 1:
-        raise NoCounterpartError(too_many_message)
-    _, host, port = clients[0]
-    return f"{host or ALL_ADDRESSES}:{port}"
+    _, host, port = endpoints[name]
+    address = f"{host or ALL_ADDRESSES}:{port}"
+    if port and [each[1:] for each in endpoints.values()].count((host, port)) > 1:
+        raise NoCounterpartError("each listener needs an address of its own")
+    if key != "listeners" and is_wildcard(address):
+        raise NoCounterpartError(
+            "it names no host, and StreamBus does not look up the machine's name as Kafka does:"
+            " advertise the HOST:PORT at which clients reach this broker"
+        )
+    return address

@@ -98,4 +98,6 @@ def security_rows() -> Rows:
     yield from not_supported(
         SECURITY_NOT_CONVERTED, "security.inter.broker.protocol", harmless=[PLAIN.lower(), ""]
     )
-    yield from not_needed("clients and brokers use the same listener", "inter.broker.listener.name")
+    yield from not_needed(
+        "that listener becomes listen, which brokers use", "inter.broker.listener.name"
+    )
