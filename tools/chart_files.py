@@ -12,7 +12,7 @@ from streambus_broker.kubernetes.documents import documents
 from streambus_broker.kubernetes.values import (
     CHOICES,
     KAFKA_DISABLED,
-    SHARED_KAFKA_ADDRESS,
+    SHARED_ADDRESS,
     TOO_FEW_REPLICAS,
     type_of,
 )
@@ -39,9 +39,11 @@ CHECKS = (
 {{- if and (gt $replicas 0) (lt $replicas $voters) }}
 {{- fail (printf MESSAGE $replicas $voters) }}
 {{- end }}
-{{- $address := .Values.kafkaAdvertise | default "{ordinal}" }}
+{{- range list "kafkaAdvertise" "externalAdvertise" }}
+{{- $address := index $.Values . | default "{ordinal}" }}
 {{- if and (gt $replicas 1) (not (contains "{ordinal}" $address)) }}
-{{- fail SHARED }}
+{{- fail (printf SHARED .) }}
+{{- end }}
 {{- end }}
 {{- if and .Values.kafkaAdvertise (not .Values.kafka) }}
 {{- fail DISABLED }}
@@ -55,7 +57,7 @@ CHECKS = (
 {{- end }}
 {{- end }}
 """.replace("MESSAGE", json.dumps(TOO_FEW_REPLICAS))
-    .replace("SHARED", json.dumps(SHARED_KAFKA_ADDRESS))
+    .replace("SHARED", json.dumps(SHARED_ADDRESS))
     .replace("DISABLED", json.dumps(KAFKA_DISABLED))
 )
 

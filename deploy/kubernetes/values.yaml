@@ -24,6 +24,9 @@ kafka: false
 # HOST:PORT of each pod for Kafka clients; {ordinal} is its number. Default: pod DNS.
 kafkaAdvertise: ""
 
+# Outside HOST:PORT of each pod, for a listener on port 9095; {ordinal} is its number.
+externalAdvertise: ""
+
 # Secret with ca.crt and ca.key. Without it there is no encryption and no login.
 securitySecret: ""
 

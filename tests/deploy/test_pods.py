@@ -43,6 +43,7 @@ class Pods:
         for name, content in files.items():
             (folder / "scripts" / name).write_text(content)
         self.clients, self.kafka, self._http = free_ports(4), free_ports(4), free_ports(4)
+        self.external = free_ports(4)
         self._certificates = certificates
         self.processes: dict[int, subprocess.Popen[bytes]] = {}
 
@@ -58,6 +59,7 @@ class Pods:
             "CERTIFICATES": str(self._certificates or "/nowhere"),
             "CLIENT_PORT": str(self.clients[ordinal]), "HTTP_PORT": str(self._http[ordinal]),
             "KAFKA_PORT": str(self.kafka[ordinal]), "PYTHONPATH": os.environ.get("PYTHONPATH", ""),
+            "EXTERNAL_PORT": str(self.external[ordinal]),
             "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
         }  # fmt: skip
         (self._folder / f"volume-{ordinal}").mkdir(exist_ok=True)
@@ -140,6 +142,7 @@ def test_with_a_secret_of_certificates_everything_is_encrypted(tmp_path: Path) -
             "securitySecret": "certificates",
             "kafka": True,
             "kafkaAdvertise": "k{ordinal}.example:9094",
+            "externalAdvertise": "b{ordinal}.example:9095",
         }
         pods = Pods(tmp_path, values, secret)
         stack.callback(pods.end)
@@ -158,9 +161,12 @@ def test_with_a_secret_of_certificates_everything_is_encrypted(tmp_path: Path) -
         credentials = Credentials(str(tmp_path / "scratch-2" / "security"), 3, optional=False)
         assert credentials.has_authority, "nobody would renew the certificate"
         assert {"bus", "bus.shop.svc"} <= set(credentials.hosts), "clients begin at the service"
-        assert "k2.example" in credentials.hosts
+        assert {"k2.example", "b2.example"} <= set(credentials.hosts)
         outside = {(f"k{ordinal}.example", 9094) for ordinal in range(3)}
         wait_until(lambda: pods.kafka_addresses(profile.context()) == outside)
+        with KafkaClient(f"127.0.0.1:{pods.external[0]}", profile.context()) as client:
+            found = {(each.host, each.port) for each in client.ask(MetadataRequest(()), 9).brokers}
+        assert found == {(f"b{ordinal}.example", 9095) for ordinal in range(3)}
 
 
 def test_settings_override_the_charts_kafka_address(tmp_path):

@@ -34,6 +34,7 @@ CHOSEN: dict[str, dict[str, Any]] = {
     "outside": {
         "kafka": True, "kafkaAdvertise": "k{ordinal}.example:3100{ordinal}",
         "runAsUser": 1000680000, "schemaRegistry": True,
+        "externalAdvertise": "b{ordinal}.example:9095",
     },
     "missing": {"kafka": None, "kafkaAdvertise": None, "runAsUser": None, "assignedUser": None},
     "lines": {"settings": '# a comment\nlog_levels = """\nnetwork=debug"""\n'},
@@ -54,6 +55,7 @@ REFUSED = [
     ({"kafkaAdvertise": "k{ordinal}:9094"}, "requires kafka=true"),
     ({"kafkaAdvertise": "k{pod}:9094"}, "kafkaAdvertise"),
     ({"kafkaAdvertise": "kafka.example:9094"}, "each broker needs its own address"),
+    ({"externalAdvertise": "bus.example:9095"}, "externalAdvertise must contain"),
     ({"runAsUser": 0}, "runAsUser"),
     ({"storage": "20GB"}, "storage"),
     ({"imagePullPolicy": "always"}, "imagePullPolicy"),

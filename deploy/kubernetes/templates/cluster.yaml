@@ -4,9 +4,11 @@
 {{- if and (gt $replicas 0) (lt $replicas $voters) }}
 {{- fail (printf "replicas (%d) must be at least voters (%d), or 0 to stop the cluster; for a new cluster of one broker, set voters=1 too" $replicas $voters) }}
 {{- end }}
-{{- $address := .Values.kafkaAdvertise | default "{ordinal}" }}
+{{- range list "kafkaAdvertise" "externalAdvertise" }}
+{{- $address := index $.Values . | default "{ordinal}" }}
 {{- if and (gt $replicas 1) (not (contains "{ordinal}" $address)) }}
-{{- fail "kafkaAdvertise must contain {ordinal}: each broker needs its own address" }}
+{{- fail (printf "%s must contain {ordinal}: each broker needs its own address" .) }}
+{{- end }}
 {{- end }}
 {{- if and .Values.kafkaAdvertise (not .Values.kafka) }}
 {{- fail "kafkaAdvertise requires kafka=true" }}
@@ -51,6 +53,12 @@ data:
       case "${STREAMBUS_KAFKA_LISTEN:-$(written kafka_listen)}" in
         *":$KAFKA_PORT"*) default kafka_advertise "$kafka" ;;
       esac
+    fi
+    if [ -n "${EXTERNAL_ADVERTISE:-}" ]; then
+      external="$(echo "$EXTERNAL_ADVERTISE" | sed "s/{ordinal}/${POD_NAME##*-}/g")"
+      hosts="$hosts,${external%:*}"
+      default listeners "external://$LISTEN:$EXTERNAL_PORT"
+      default advertised_listeners "external://$external"
     fi
     set -- serve --config "$SCRATCH/broker.toml" --node-id "$number" --data-dir "$data" \
       --listen "$LISTEN:$CLIENT_PORT" --http "$LISTEN:$HTTP_PORT" --advertise "$own"
@@ -107,6 +115,10 @@ spec:
     - name: "kafka"
       port: 9094
     {{- end }}
+    {{- if .Values.externalAdvertise }}
+    - name: "external"
+      port: 9095
+    {{- end }}
 ---
 apiVersion: "v1"
 kind: "Service"
@@ -128,6 +140,10 @@ spec:
     {{- if .Values.kafka }}
     - name: "kafka"
       port: 9094
+    {{- end }}
+    {{- if .Values.externalAdvertise }}
+    - name: "external"
+      port: 9095
     {{- end }}
 ---
 apiVersion: "policy/v1"
@@ -176,6 +192,9 @@ spec:
         {{- end }}
         {{- if .Values.kafka }}
         - port: 9094
+        {{- end }}
+        {{- if .Values.externalAdvertise }}
+        - port: 9095
         {{- end }}
     - from: {{ toJson .Values.monitors }}
       ports:
@@ -289,6 +308,14 @@ spec:
             - name: "KAFKA_ADVERTISE"
               value: {{ toJson .Values.kafkaAdvertise }}
             {{- end }}
+            {{- if .Values.externalAdvertise }}
+            - name: "EXTERNAL_PORT"
+              value: "9095"
+            {{- end }}
+            {{- if .Values.externalAdvertise }}
+            - name: "EXTERNAL_ADVERTISE"
+              value: {{ toJson .Values.externalAdvertise }}
+            {{- end }}
           envFrom: {{ toJson .Values.envFrom }}
           ports:
             - name: "clients"
@@ -298,6 +325,10 @@ spec:
             {{- if .Values.kafka }}
             - name: "kafka"
               containerPort: 9094
+            {{- end }}
+            {{- if .Values.externalAdvertise }}
+            - name: "external"
+              containerPort: 9095
             {{- end }}
           startupProbe:
             httpGet:

@@ -77,6 +77,10 @@ spec:
                   type: "string"
                   description: "HOST:PORT of each pod for Kafka clients; {ordinal} is its number. Default: pod DNS."
                   pattern: "^(([A-Za-z0-9.-]|\\{ordinal\\})+:([0-9]|\\{ordinal\\}){1,5})?$"
+                externalAdvertise:
+                  type: "string"
+                  description: "Outside HOST:PORT of each pod, for a listener on port 9095; {ordinal} is its number."
+                  pattern: "^(([A-Za-z0-9.-]|\\{ordinal\\})+:([0-9]|\\{ordinal\\}){1,5})?$"
                 securitySecret:
                   type: "string"
                   description: "Secret with your own ca.crt and ca.key."

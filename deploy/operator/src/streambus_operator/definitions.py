@@ -54,7 +54,7 @@ def _immutable(*names: str) -> list[Document]:
 
 def _cluster() -> Document:
     fields = {name: _field(type(each.default), each.meaning) for name, each in CHOICES.items()}
-    for key in ("imagePullPolicy", "kafkaAdvertise"):
+    for key in ("imagePullPolicy", "kafkaAdvertise", "externalAdvertise"):
         fields[key] |= {"pattern": type_of(key).pattern}
     fields["voters"] |= {"default": 3, "enum": [1, 3, 5]}
     fields["storage"] |= {"pattern": r"^[0-9]+(\.[0-9]+)?[MGTP]i?$"}

@@ -39,7 +39,7 @@ def parse_listeners(text: str) -> dict[str, str]:
     """
     listeners: dict[str, str] = {}
     for part in text.replace(",", " ").split():
-        found = re.fullmatch(r"([A-Za-z0-9_-]{1,64})(?:://|=)([^/=]*)", part)
+        found = re.fullmatch(r"([A-Za-z0-9_.-]{1,64})(?:://|=)([^/=]*)", part)
         if found is None:
             raise ValueError(f"has a part {part!r} that is not of the form NAME://HOST:PORT")
         name, address = found[1].lower(), found[2]

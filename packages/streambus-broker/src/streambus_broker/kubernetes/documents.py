@@ -14,7 +14,7 @@ from streambus_broker.kubernetes.yaml_writer import (
     Value,
 )
 
-CLIENTS, KAFKA, HTTP = 9092, 9094, 9192
+CLIENTS, KAFKA, EXTERNAL, HTTP = 9092, 9094, 9095, 9192
 DATA = "/var/lib/streambus"
 SCRATCH = "/tmp"  # noqa: S108 - the pod's own
 SCRIPTS = "/etc/streambus/scripts"
@@ -47,6 +47,12 @@ if [ -n "${KAFKA_PORT:-}" ]; then
   case "${STREAMBUS_KAFKA_LISTEN:-$(written kafka_listen)}" in
     *":$KAFKA_PORT"*) default kafka_advertise "$kafka" ;;
   esac
+fi
+if [ -n "${EXTERNAL_ADVERTISE:-}" ]; then
+  external="$(echo "$EXTERNAL_ADVERTISE" | sed "s/{ordinal}/${POD_NAME##*-}/g")"
+  hosts="$hosts,${external%:*}"
+  default listeners "external://$LISTEN:$EXTERNAL_PORT"
+  default advertised_listeners "external://$external"
 fi
 set -- serve --config "$SCRATCH/broker.toml" --node-id "$number" --data-dir "$data" \\
   --listen "$LISTEN:$CLIENT_PORT" --http "$LISTEN:$HTTP_PORT" --advertise "$own"
@@ -109,6 +115,7 @@ def _service(name: str, more: dict[str, Any], labels: dict[str, str]) -> dict[st
         {"name": "clients", "port": CLIENTS},
         {"name": "http", "port": HTTP},
         IfSet("kafka", {"name": "kafka", "port": KAFKA}),
+        IfSet("externalAdvertise", {"name": "external", "port": EXTERNAL}),
     ]
     service = _resource("Service", "v1", name, {**more, "selector": LABELS, "ports": ports})
     service["metadata"]["labels"] = LABELS | labels
@@ -130,6 +137,7 @@ def _network_policy() -> dict[str, Any]:
         {"port": CLIENTS},
         IfSet("schemaRegistry", {"port": HTTP}),
         IfSet("kafka", {"port": KAFKA}),
+        IfSet("externalAdvertise", {"port": EXTERNAL}),
     ]
     spec = {
         "podSelector": {"matchLabels": LABELS},
@@ -217,12 +225,18 @@ def _container() -> dict[str, Any]:
             {"name": "VOTERS", "value": StringValue("voters")},
             IfSet("kafka", {"name": "KAFKA_PORT", "value": str(KAFKA)}),
             IfSet("kafkaAdvertise", {"name": "KAFKA_ADVERTISE", "value": Value("kafkaAdvertise")}),
+            IfSet("externalAdvertise", {"name": "EXTERNAL_PORT", "value": str(EXTERNAL)}),
+            IfSet(
+                "externalAdvertise",
+                {"name": "EXTERNAL_ADVERTISE", "value": Value("externalAdvertise")},
+            ),
         ],
         "envFrom": Value("envFrom"),
         "ports": [
             {"name": "clients", "containerPort": CLIENTS},
             {"name": "http", "containerPort": HTTP},
             IfSet("kafka", {"name": "kafka", "containerPort": KAFKA}),
+            IfSet("externalAdvertise", {"name": "external", "containerPort": EXTERNAL}),
         ],
         **_probes(),
         # Wait until the service routes no new connections here. On SIGTERM, the broker then

@@ -80,6 +80,9 @@ CHOICES: dict[str, Choice] = {
     "kafkaAdvertise": Choice(
         "", "HOST:PORT of each pod for Kafka clients; {ordinal} is its number. Default: pod DNS."
     ),
+    "externalAdvertise": Choice(
+        "", "Outside HOST:PORT of each pod, for a listener on port 9095; {ordinal} is its number."
+    ),
     "securitySecret": Choice(
         "", "Secret with ca.crt and ca.key. Without it there is no encryption and no login."
     ),
@@ -126,6 +129,12 @@ _TYPE_OF_DEFAULT = {
         constants=(0, 1, "", "1", "true", "True", "TRUE", "yes", "on"),
     ),
 }
+POD_ADDRESSES = ("kafkaAdvertise", "externalAdvertise")
+_POD_ADDRESS = ValueType(
+    "HOST:PORT, such as kafka-{ordinal}.example.com:9094",
+    ("string", "null"),
+    pattern=r"^(([A-Za-z0-9.-]|\{ordinal\})+:([0-9]|\{ordinal\}){1,5})?$",
+)
 _TYPE_OF_NAME = {
     "image": ValueType("the name of an image", ("string",), pattern="."),
     "voters": ValueType(
@@ -136,11 +145,7 @@ _TYPE_OF_NAME = {
         ("string", "null"),
         pattern="^(Always|IfNotPresent|Never)?$",
     ),
-    "kafkaAdvertise": ValueType(
-        "HOST:PORT, such as kafka-{ordinal}.example.com:9094",
-        ("string", "null"),
-        pattern=r"^(([A-Za-z0-9.-]|\{ordinal\})+:([0-9]|\{ordinal\}){1,5})?$",
-    ),
+    **dict.fromkeys(POD_ADDRESSES, _POD_ADDRESS),
     "runAsUser": ValueType("a user ID of at least 1", ("integer", "null"), minimum=1),
     "storage": ValueType(
         "a size such as 20Gi",
@@ -156,7 +161,7 @@ TOO_FEW_REPLICAS = (
     " for a new cluster of one broker, set voters=1 too"
 )
 """The error message for ``replicas`` below ``voters``, shared by the command and the chart."""
-SHARED_KAFKA_ADDRESS = "kafkaAdvertise must contain {ordinal}: each broker needs its own address"
+SHARED_ADDRESS = "%s must contain {ordinal}: each broker needs its own address"
 KAFKA_DISABLED = "kafkaAdvertise requires kafka=true"
 
 
@@ -198,8 +203,9 @@ def resolve_values(given: dict[str, Any]) -> dict[str, Any]:
     replicas = 1 if values["replicas"] is None else values["replicas"]  # Kubernetes' default
     if 0 < replicas < values["voters"]:
         raise InvalidValueError(TOO_FEW_REPLICAS % (replicas, values["voters"]))
-    if replicas > 1 and values["kafkaAdvertise"] and "{ordinal}" not in values["kafkaAdvertise"]:
-        raise InvalidValueError(SHARED_KAFKA_ADDRESS)
+    for name in POD_ADDRESSES:
+        if replicas > 1 and values[name] and "{ordinal}" not in values[name]:
+            raise InvalidValueError(SHARED_ADDRESS % name)
     if values["kafkaAdvertise"] and not values["kafka"]:
         raise InvalidValueError(KAFKA_DISABLED)
     _check_settings(values["settings"] or "")

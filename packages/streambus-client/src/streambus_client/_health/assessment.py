@@ -203,7 +203,7 @@ def _check_addresses(facts: ClusterFacts, statuses: _Statuses) -> Iterator[Healt
     for address in sorted(foreign.union(facts.foreign)):
         yield describe("second_cluster", address)
     for member in facts.layout.members:
-        node, address = member.broker_id, Address(member.host, member.port)
+        node, address = member.broker_id, str(Address(member.host, member.port))
         if node in facts.unreachable:
             led = (
                 e for one in facts.layout.placements if one.leader == node for e in one.partitions
