@@ -395,7 +395,8 @@ class BrokerConfig(ConfigAliases):
         minimum=64 * KIB, maximum=16 * GIB,
     )  # fmt: skip
     queued_bytes_max: int = setting(
-        256 * MIB, "bytes of requests and responses held for all connections before reading pauses",
+        256 * MIB, "bytes of requests and responses held for all clients; near it, fetches shrink "
+        "or wait, and reading pauses",
         minimum=MIB, maximum=256 * GIB,
     )  # fmt: skip
     fetch_wait_ms_max: int = setting(

@@ -26,6 +26,7 @@ from streambus_broker.http.console_mount import console_routes
 from streambus_broker.http.cross_site import HostCheck
 from streambus_broker.http.health import health_routes
 from streambus_broker.http.https import HttpsPort
+from streambus_broker.http.memory import MemoryMiddleware
 from streambus_broker.http.metrics.broker import metrics_routes
 from streambus_broker.http.protocol import HttpProtocol
 from streambus_broker.http.schemas import SchemaRegistryMiddleware
@@ -114,7 +115,7 @@ async def serve_http(broker: BrokerView, listener: socket.socket) -> None:
         routes=[api_route, *(route for mount in MOUNTS for route in mount(broker))],
         exception_handlers={ClientDisconnect: _on_disconnect},
     )
-    app = SchemaRegistryMiddleware(app, broker)
+    app = MemoryMiddleware(SchemaRegistryMiddleware(app, broker), broker.node)
     if allows_anonymous(broker):
         credentials = None  # a cluster that is migrating to TLS secures this port last
         app = check_origin(app)

@@ -82,11 +82,17 @@ class _LocalCall(Call):
         del frame
         self.connection.pending -= 1
         if not self._ready.done():
+            if isinstance(self.found, FetchResponse):
+                size_bytes = sum(len(each.batches) for each in self.found.partitions)
+                self.connection.account.charge(self, size_bytes)
             self._ready.set_result(None)
 
     async def wait(self) -> None:
         """Wait for a deferred response."""
-        await self._ready
+        try:
+            await self._ready
+        finally:
+            self.connection.account.charge(self, 0)
 
     async def throttle(self) -> None:
         """Delay the response by the throttle time that the data port would apply."""
@@ -117,6 +123,10 @@ class LocalConnection(Connection):
         self.principal = caller
         self.address = address
         self.ready = True
+        self.account.close()  # the HTTP request has the account
+
+    def charge_built(self, size_bytes: int) -> None:
+        """Do nothing: a local response is encoded only to measure it."""
 
     def pause_for(self, pause_ms: int) -> None:
         """Do nothing: for local requests, `request` applies the throttle delay."""

@@ -13,7 +13,9 @@ from typing import TYPE_CHECKING, Any, cast
 
 from uvicorn.protocols.http.flow_control import service_unavailable
 
+from streambus_broker.http.memory import PIECE_BYTES
 from streambus_broker.http.parsing import BoundedProtocol
+from streambus_broker.network.send_queue import limit_kernel_buffer
 
 if TYPE_CHECKING:
     import asyncio
@@ -43,6 +45,8 @@ class HttpProtocol(BoundedProtocol):
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]  # as uvicorn's
         """Evict an idle or stalled connection if the port is full."""
         super().connection_made(transport)
+        transport.set_write_buffer_limits(high=PIECE_BYTES // 2)
+        limit_kernel_buffer(transport)
         self._opened_s = self.loop.time()
         self.app_state = {**self.app_state, "abort": transport.abort}  # ASGI has no such message
         limit, self.limit_concurrency = self.limit_concurrency, None  # uvicorn would reject probes

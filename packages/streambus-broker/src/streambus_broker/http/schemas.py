@@ -12,10 +12,13 @@ from typing import TYPE_CHECKING, Any
 from urllib.parse import unquote
 
 from starlette.datastructures import QueryParams
+from starlette.requests import ClientDisconnect
 from starlette.responses import StreamingResponse
 
+from streambus_broker.errors import RefusedError
 from streambus_broker.http.cross_site import is_cross_site
 from streambus_broker.http.local_connection import LocalConnection
+from streambus_broker.http.memory import memory_of
 from streambus_broker.requests.meters import BYTES_IN, BYTES_OUT, CHANGES
 from streambus_broker.schemas.rest import ROOTS, RawText, RestRequest, handle_request
 
@@ -79,16 +82,15 @@ class SchemaRegistryMiddleware:
         if scope["method"] != "GET" and is_cross_site(scope):
             detail = "possible cross-site request: browsers may not change schemas"
             return await _refuse(send, 403, detail)
-        body, has_more = bytearray(), True
-        while has_more:
-            message = await receive()
-            if message["type"] == "http.disconnect":
-                return await _refuse(send, 400, "the request was interrupted")
-            body += message.get("body", b"")
-            has_more = message.get("more_body", False)
-            if len(body) > BODY_BYTES_MAX:
-                detail = f"the request has more than {BODY_BYTES_MAX:,} bytes"
-                return await _refuse(send, 413, detail, (b"connection", b"close"))
+        try:
+            body = await memory_of(scope).read_body(BODY_BYTES_MAX)
+        except (ClientDisconnect, TimeoutError):
+            return await _refuse(send, 400, "the request was interrupted")
+        except RefusedError as error:
+            return await _refuse(send, 429, error.detail, (b"retry-after", b"1"))
+        if body is None:
+            detail = f"the request has more than {BODY_BYTES_MAX:,} bytes"
+            return await _refuse(send, 413, detail, (b"connection", b"close"))
         address = scope["client"][0] if scope["client"] else ""
         caller = scope["state"].get("caller")
         charge_quota = (
@@ -104,7 +106,7 @@ class SchemaRegistryMiddleware:
             scope["method"],
             tuple(map(unquote, parts) if "%" in path else parts),
             QueryParams(scope["query_string"]).multi_items() if scope["query_string"] else (),
-            bytes(body),
+            body,
             caller,
             address,
             partial(charge_quota, CHANGES, 1),

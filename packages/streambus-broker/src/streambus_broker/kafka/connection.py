@@ -187,6 +187,7 @@ class KafkaCall(OrderedCall):
         except Exception as error:  # noqa: BLE001 - one bad response must not affect others
             server.log_unexpected(self.api, error)
             frame = self.encode_error(ErrorCode.INTERNAL, ErrorCode.INTERNAL.advice)
+        self.connection.charge_built(len(frame))
         self.deliver(frame)
         self.connection.release_requests()
         server.flush_soon()
@@ -315,11 +316,13 @@ class KafkaConnection(Connection):
 
         This includes finished responses that are waiting for the responses to earlier requests.
         """
-        queue = self._response_queue
         return self._write_paused or (
-            len(queue) > 1
-            and sum(len(each.frame or b"") for each in queue) > self.server.response_bytes_max
+            len(self._response_queue) > 1
+            and self._unflushed_bytes() > self.server.response_bytes_max
         )
+
+    def _unflushed_bytes(self) -> int:
+        return sum(len(each.frame or b"") for each in self._response_queue)
 
     def flush(self) -> None:
         """Write the completed responses at the head of the queue."""

@@ -195,6 +195,11 @@ class SourceHandlers:
     async def fetch(self, call: Call, request: LinkFetchRequest) -> LinkFetchResponse:
         """Handle LINK_FETCH; a link far over its quota gets only the end offsets."""
         check_duplicate_partitions(request.partitions, self._node.logs)
+        if not call.connection.account.room_bytes():
+            with suppress(TimeoutError):
+                wait_ms = min(request.wait_max_ms, self._node.config.fetch_wait_ms_max)
+                async with asyncio.timeout(wait_ms / 1000):
+                    await call.connection.account.wait_for_room()
         found = await self._read_all(call, request)
         if request.wait_max_ms and all(
             not data.error and data.end.offset == requested.offset
@@ -229,7 +234,7 @@ class SourceHandlers:
         if wants_records and request.atomic:
             await self._search_markers(request)
         problems = await self._sync(request) if wants_records else {}
-        requested_bytes = 0 if call.withholds_records else request.bytes_max
+        requested_bytes = min(request.bytes_max, call.room_bytes())
         remaining_bytes = bytes_max = min(requested_bytes, node.config.fetch_bytes_max, _BYTES_MAX)
         for requested in request.partitions:
             try:

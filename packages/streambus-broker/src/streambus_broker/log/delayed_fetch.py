@@ -23,10 +23,11 @@ class DelayedFetch:
         is_satisfied: Called with the id of a partition that grew; None if any growth will do.
         partition_ids: The partitions that it reads.
         timer: The caller's handle for its deadline, or None.
+        on_room: The caller's callback, if the fetch also waits for memory.
         is_completed: True once it was answered, timed out or cancelled.
     """
 
-    __slots__ = ("is_completed", "is_satisfied", "partition_ids", "payload", "timer")
+    __slots__ = ("is_completed", "is_satisfied", "on_room", "partition_ids", "payload", "timer")
 
     def __init__(
         self,
@@ -38,6 +39,7 @@ class DelayedFetch:
         self.is_satisfied = is_satisfied
         self.partition_ids = partition_ids
         self.timer: Any = None
+        self.on_room: Any = None
         self.is_completed = False
 
 

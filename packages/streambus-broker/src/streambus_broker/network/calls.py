@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 from streambus_broker.errors import RefusedError
 from streambus_broker.network.connection import error_frame, response_frame
+from streambus_broker.network.memory import SMALL_BYTES
 from streambus_protocol import ErrorCode, encode_message, encode_message_parts
 
 if TYPE_CHECKING:
@@ -223,6 +224,10 @@ class Call:
         meter = self.meter
         return meter is not None and meter.withholds_records(self.connection.server.loop.time())
 
+    def room_bytes(self) -> int:
+        """The record bytes that the response may take; its first batch may exceed all but 0."""
+        return 0 if self.withholds_records else self.connection.account.room_bytes()
+
     def finish(self, message: Any) -> bytes:
         """Build the response's frame, and count it against the caller's quota.
 
@@ -232,6 +237,8 @@ class Call:
         frame = self.encode(message, self)
         if self.meter is not None and self._is_throttled(self.meter, frame):
             frame = self.encode(message, self)
+        if len(frame) > SMALL_BYTES:
+            self.connection.charge_built(len(frame))
         return frame
 
     def _is_throttled(self, meter: Meter, frame: bytes) -> bool:
@@ -351,9 +358,9 @@ class DeferredResponse:
         return self._call.connection.transport.is_closing()
 
     @property
-    def withholds_records(self) -> bool:
-        """Whether the response must omit records, because of a quota or a full send queue."""
-        return self._call.withholds_records
+    def call(self) -> Call:
+        """The request."""
+        return self._call
 
     def respond(self, message: Any) -> None:
         """Send the response."""

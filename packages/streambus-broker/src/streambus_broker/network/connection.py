@@ -27,6 +27,8 @@ from streambus_broker.clocks import perf_counter_ns
 from streambus_broker.config.listeners import DEFAULT
 from streambus_broker.errors import RefusedError
 from streambus_broker.network.detection import is_kafka
+from streambus_broker.network.memory import SMALL_BYTES, Account
+from streambus_broker.network.send_queue import SendQueue
 from streambus_protocol import (
     ApiKey,
     ErrorCode,
@@ -140,6 +142,7 @@ class Connection(asyncio.Protocol):
 
     __slots__ = (
         "_backlog",
+        "_built_bytes",
         "_burst_bytes",
         "_coalesced",
         "_decoder",
@@ -148,8 +151,10 @@ class Connection(asyncio.Protocol):
         "_long_bursts",
         "_out",
         "_partial",
+        "_send_queue",
         "_serving",
         "_write_paused",
+        "account",
         "address",
         "channel_binding",
         "client_id",
@@ -211,6 +216,9 @@ class Connection(asyncio.Protocol):
         self._coalesced = b""  # whole requests that wait: see `network.coalescing`
         self._out: list[bytes] = []
         self._deferred_bytes = 0  # the size of the deferred responses in `_out`
+        self._built_bytes = 0  # the size of the large responses that are not flushed yet
+        self._send_queue: SendQueue | None = None  # most connections never need one
+        self.account = Account(server.memory, self._evict, self._sent_bytes)
         self._serving = False
         self._write_paused = False
         self._hold_count = 0
@@ -231,6 +239,7 @@ class Connection(asyncio.Protocol):
             self.fetch_session.close()
         self._backlog.clear()
         self._out.clear()
+        self.drop_unsent()
         self.server.connection_closed(self)
 
     def data_received(self, data: bytes) -> None:
@@ -328,18 +337,22 @@ class Connection(asyncio.Protocol):
     def eof_received(self) -> bool:
         """Close when the client has closed its side."""
         self.process_coalesced()
+        self._write_unsent()
         return False
 
     def pause_writing(self) -> None:
-        """Stop reading while the client is not reading its responses."""
-        self._write_paused = True
-        self.server.reading_paused += 1
-        self.transport.pause_reading()
+        """Queue further responses, because the kernel takes no more."""
+        self.account.is_blocked = True
+        self._unsent().feed()
 
     def resume_writing(self) -> None:
-        """Serve the backlog, then resume reading."""
-        self._write_paused = False
-        self._serve_backlog()
+        """Send queued responses; once few are left, serve the backlog and resume reading."""
+        self.account.is_blocked = False
+        queue = self._unsent()
+        queue.feed()
+        if self._write_paused and not (self._is_full(queue) or self.transport.is_closing()):
+            self._write_paused = False
+            self._serve_backlog()
 
     def abort(self) -> None:
         """End the connection at once, and drop its requests and responses."""
@@ -350,6 +363,7 @@ class Connection(asyncio.Protocol):
         """End the connection after its buffered responses, and drop its requests."""
         self.is_closed_by_broker = True
         self.flush()
+        self._write_unsent()
         self.transport.close()
 
     def expire_session(self) -> None:
@@ -428,8 +442,7 @@ class Connection(asyncio.Protocol):
         if self._serving:
             self._out.append(frame)
         elif not self.transport.is_closing():
-            self.server.bytes_out += len(frame)
-            self.transport.write(frame)
+            self._send(frame)
 
     def respond_deferred(self, frame: bytes) -> None:
         """Send the response to a request that was counted as pending; flushed by the server."""
@@ -446,9 +459,63 @@ class Connection(asyncio.Protocol):
             frame = out[0] if len(out) == 1 else b"".join(out)
             out.clear()
             self._deferred_bytes = 0
+            if self._built_bytes:
+                self.charge_built(self._unflushed_bytes() - self._built_bytes)
             if not self.transport.is_closing():
-                self.server.bytes_out += len(frame)
-                self.transport.write(frame)
+                self._send(frame)
+
+    def charge_built(self, size_bytes: int) -> None:
+        """Charge a finished response to the memory budget, until `flush` sends it."""
+        self._built_bytes += size_bytes
+        self.account.charge("built", self._built_bytes)
+
+    def drop_unsent(self) -> None:
+        """Free the responses that a closed transport can no longer send."""
+        self._send_queue, self.account.is_blocked = None, False
+        self.account.close()
+
+    def _unflushed_bytes(self) -> int:
+        """The size of the finished responses that `flush` has to leave."""
+        return 0
+
+    def _send(self, frame: bytes) -> None:
+        server = self.server
+        server.bytes_out += len(frame)
+        if len(frame) <= SMALL_BYTES and not self.account.is_blocked:
+            self.transport.write(frame)
+            return
+        queue = self._unsent()
+        if not self.is_peer:
+            queue.limit_buffers(len(server.connections))
+        queue.add(frame)
+        queue.feed()
+        if queue.size_bytes and not self._write_paused and self._is_full(queue):
+            self._write_paused = True
+            server.reading_paused += 1
+            self.transport.pause_reading()
+
+    def _is_full(self, queue: SendQueue) -> bool:
+        """Whether to stop serving requests. Heartbeats still pass one large response."""
+        return queue.size_bytes > self.server.response_bytes_max or (
+            self.server.memory.is_tight and not self.is_peer and queue.waiting_bytes > SMALL_BYTES
+        )
+
+    def _unsent(self) -> SendQueue:
+        if self._send_queue is None:
+            self._send_queue = SendQueue(self.transport, self.account)
+        return self._send_queue
+
+    def _write_unsent(self) -> None:
+        """Pass all responses to the transport, which sends them before it closes."""
+        if self._send_queue is not None:
+            self._send_queue.feed(everything=True)
+
+    def _sent_bytes(self) -> int:
+        return 0 if self._send_queue is None else self._send_queue.sent_bytes
+
+    def _evict(self, detail: str) -> None:
+        self.server.close_with_reason(self, "slow_reader", detail)
+        self._unsent().clear()
 
     @property
     def is_encrypted(self) -> bool:
@@ -463,6 +530,7 @@ class Connection(asyncio.Protocol):
     def complete_handshake(self) -> None:
         """Record that the handshake is done; a login may have to follow."""
         self.is_handshake_done = True
+        self.account.is_exempt |= self.is_peer
         if not self.server.requires_login(self):
             self.accept_large_frames()
 
@@ -484,13 +552,12 @@ class Connection(asyncio.Protocol):
             frame = Frame(route.api, route.version, 0, correlation_id, body)
             response = self._error_response(frame, route, error)
         self._serving = False
-        if out:
+        if out or self._built_bytes:
             if response is not None:
                 out.append(response)
             self.flush()
         elif response is not None:
-            server.bytes_out += len(response)
-            self.transport.write(response)
+            self._send(response)
         if server.due:
             server.complete_ready_fetches()
         now_ns = perf_counter_ns()

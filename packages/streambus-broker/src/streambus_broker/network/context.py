@@ -15,6 +15,7 @@ if TYPE_CHECKING:
     from streambus_broker.network.admission import ConnectionQuotas, IncomingConnection
     from streambus_broker.network.busy_poll import BusyPoll
     from streambus_broker.network.handshakes import HandshakeLimiter
+    from streambus_broker.network.memory import MemoryBudget
     from streambus_broker.security.audit import AuditLog
     from streambus_broker.security.credentials import Credentials
     from streambus_protocol import ProtocolError, TraceContext
@@ -62,6 +63,8 @@ class ServerContext(Protocol[ConnectionT, TargetT]):
     slice_queue: asyncio.Lock
     due: list[Any]
     dirty: list[ConnectionT]
+    connections: dict[ConnectionT, None]
+    memory: MemoryBudget
 
     handshake_bytes_max: int
     response_bytes_max: int

@@ -27,6 +27,7 @@ def drain_and_close(connection: Connection) -> None:
             chunks.append(chunk)
     if chunks or connection.has_backlog:
         connection.hold_requests()
+        connection.drop_unsent()
         connection.transport = DrainTransport(connection, b"".join(chunks))
         connection.server.loop.call_soon(connection.release_requests)
     else:

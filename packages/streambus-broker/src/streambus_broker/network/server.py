@@ -18,6 +18,7 @@ from streambus_broker.network.connection import Connection, Route
 from streambus_broker.network.descriptors import descriptors_for_connections
 from streambus_broker.network.handshakes import HandshakeLimiter
 from streambus_broker.network.listener import bind
+from streambus_broker.network.memory import MemoryBudget
 from streambus_broker.security.principal import BROKER, principal_of
 from streambus_protocol import FRAME_BYTES_MAX
 
@@ -61,6 +62,7 @@ class DataServer:
         handshakes: Limits concurrent TLS handshakes, over all ports.
         slice_queue: Long requests wait here for their next turn: see `calls.TimeSlice`.
         audit: The audit log; None if callers are not authenticated.
+        memory: The budget for requests and responses.
         busy_poll: Keeps the loop awake for a moment after a request.
         coalescing: Serves heartbeats in batches while there are many.
         steady_s: A clock that advances even while the event loop is blocked.
@@ -113,6 +115,9 @@ class DataServer:
         self._config = config
         self._logger = logger
         self.loop = self._loop = asyncio.get_running_loop()
+        self.memory = MemoryBudget(
+            self.loop, config.queued_bytes_max, config.idle_timeout_ms / 1000
+        )
         self.steady_s: Callable[[], float] = self.loop.time
         self.busy_poll = BusyPoll(self.loop.call_soon, perf_counter_ns, 0)
         self.coalescing = RequestCoalescer(self.loop)
@@ -224,7 +229,7 @@ class DataServer:
             self._authenticate_certificate(connection, get_info("peercert"), self.credentials)
         self.accepted += 1
         self.connections[connection] = None
-        connection.transport.set_write_buffer_limits(high=self.response_bytes_max)
+        connection.transport.set_write_buffer_limits(high=1, low=0)  # see `SendQueue`
 
     def switch_protocol(self, old: Connection, new: Connection) -> None:
         """Move a Kafka client on a shared port to ``new``, with its slot, identity and bytes."""
@@ -426,11 +431,13 @@ class DataServer:
 
     def close_with_reason(self, connection: Connection, reason: str, detail: str) -> None:
         """Close a connection and count why."""
-        self.close_counts[reason] = self.close_counts.get(reason, 0) + 1
-        self._logger.info(
-            "close_connection", detail, reason=reason, address=connection.address, sparse=True
-        )
+        self.count_close(reason, detail, connection.address)
         connection.abort()
+
+    def count_close(self, reason: str, detail: str, address: str) -> None:
+        """Count and log why the broker closes a connection."""
+        self.close_counts[reason] = self.close_counts.get(reason, 0) + 1
+        self._logger.info("close_connection", detail, reason=reason, address=address, sparse=True)
 
     def close_unsupported(self, connection: Connection, detail: str) -> None:
         """Close a connection after an unsupported request; only this log can give the reason."""
@@ -459,7 +466,7 @@ class DataServer:
         held = self._partial_frames
         self.held_bytes += size_bytes - held.get(connection, 0)
         held[connection] = size_bytes
-        if self.held_bytes > self._config.queued_bytes_max and connection not in self._exempt():
+        if self.held_bytes > self.memory.request_bytes_max and connection not in self._exempt():
             self.reading_paused += 1
             self._over_budget[connection] = None
             connection.transport.pause_reading()
@@ -470,7 +477,7 @@ class DataServer:
         Memory is freed only after a frame is complete, so the oldest frame continues. It waits too
         while complete frames fill half of the budget: decoding them will free memory.
         """
-        if 2 * self._decoding_bytes > self._config.queued_bytes_max:
+        if 2 * self._decoding_bytes > self.memory.request_bytes_max:
             return []
         return list(islice(self._partial_frames, 1))
 
@@ -478,7 +485,7 @@ class DataServer:
         """Account for a frame that waits for the worker thread; `decoding_ended` has to follow."""
         self._decoding_bytes += size_bytes
         self.held_bytes += size_bytes
-        if self.held_bytes > self._config.queued_bytes_max:
+        if self.held_bytes > self.memory.request_bytes_max:
             for connection, partial_bytes in self._partial_frames.items():
                 if connection not in self._over_budget:  # resumed when the frame became complete
                     self.reserve_memory(connection, partial_bytes)
@@ -513,7 +520,7 @@ class DataServer:
         Otherwise resume only the connection with the oldest incomplete frame.
         """
         if self._over_budget:
-            has_room = self.held_bytes <= self._config.queued_bytes_max
+            has_room = self.held_bytes <= self.memory.request_bytes_max
             for paused in list(self._over_budget) if has_room else self._exempt():
                 self._over_budget.pop(paused, None)
                 paused.maybe_resume_reading()
@@ -559,6 +566,7 @@ class DataServer:
         while True:
             await asyncio.sleep(TICK_S)
             self.tick += 1
+            self._resume()  # sent responses leave more memory to requests
             self.coalescing.update_routes(self.routes.values())
             await self._sweep(self.tick)
 

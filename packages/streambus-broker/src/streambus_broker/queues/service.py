@@ -132,6 +132,7 @@ class QueueService:
             await pending.done
         finally:
             pending.complete()
+            call.connection.account.charge(pending, 0)
         settings = self._node.state.scoped_settings.of_group(request.group)
         results = () if session.is_closed else tuple(pending.results)
         has_suspects = session.holds_suspect or any(each.has_suspects for each in ready)

@@ -166,6 +166,7 @@ class PendingFetch:
         """Stop waiting; a second call does nothing."""
         if not self.done.done():
             self.done.set_result(None)
+        self._call.connection.account.waiters.pop(self._retry, None)
         if self._session.fetch is self:
             self._session.fetch = None
         if self._timer is not None:
@@ -202,12 +203,27 @@ class PendingFetch:
         for partition in partitions:
             self._acquire(partition)
 
+    def _retry(self) -> None:
+        for partition in self._partitions:
+            self._serve(partition)
+
+    def _has_memory(self) -> bool:
+        """Fit the fetch to the memory budget; if that is used up, retry when it has room."""
+        account = self._call.connection.account
+        if room_bytes := account.room_bytes():
+            self._budget.size_bytes = min(self._budget.size_bytes, room_bytes)
+        else:
+            account.waiters[self._retry] = None
+        return room_bytes > 0
+
     def _acquire(self, partition: SharePartition) -> None:
-        is_wanted = self._budget.has_room and partition.is_ready
+        is_wanted = self._budget.has_room and partition.is_ready and self._has_memory()
         if is_wanted:
             self._budget.takes_suspect = self._takes_suspect and not self._session.holds_suspect
         if is_wanted and (acquired := partition.acquire(self._session, self._budget)):
             self.results.append(acquired)
+            size_bytes = sum(len(each.batches) for each in self.results)
+            self._call.connection.account.charge(self, size_bytes)
             if partition.state.holds_suspect(self._session):
                 self._session.suspect_in = partition
         elif partition.closed and not self.done.done():

@@ -15,6 +15,7 @@ follower's high watermark waits at the follower until the leader reports a highe
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import msgpack
@@ -85,7 +86,11 @@ class FetchApi:
         self.follower_reads = self.follower_read_bytes = self.follower_refusals = 0
         self._node = node
         self.scheduler = FetchScheduler(node)
-        self.bytes_max = min(node.config.fetch_bytes_max, FRAME_BYTES_MAX - _FRAME_OVERHEAD_BYTES)
+        self.bytes_max = min(
+            node.config.fetch_bytes_max,
+            node.server.memory.fetch_bytes_max,
+            FRAME_BYTES_MAX - _FRAME_OVERHEAD_BYTES,
+        )
         node.server.complete_fetches = self.complete_fetches
 
     def handle(self, call: Call, request: FetchRequest | SessionFetch) -> Any:
@@ -105,9 +110,11 @@ class FetchApi:
             log = self._node.logs.get((wanted.topic, wanted.partition))
             if log is not None:
                 cache_fetch(call, request, log)
-        results, size_bytes, respond_now = self._read(request, withheld=call.withholds_records)
+        room_bytes = call.room_bytes()
+        results, size_bytes, respond_now = self._read(request, room_bytes)
+        respond_now |= not room_bytes and call.withholds_records
         is_short = size_bytes < request.bytes_min and request.wait_max_ms and not respond_now
-        if is_short and self._delay_fetch(call, request, has_records=size_bytes > 0):
+        if is_short and self._delay_fetch(call, request, room_bytes, has_records=size_bytes > 0):
             return None
         self.record_bytes += size_bytes
         return results
@@ -128,6 +135,7 @@ class FetchApi:
                 and version == fast_path.version
                 and fast_path.access_version == server.access_version
                 and fast_path.principal is connection.principal
+                and not server.memory.is_tight
             ):
                 response = self._serve_fast_path(fast_path, correlation_id, body)
                 if response is not None:
@@ -145,10 +153,13 @@ class FetchApi:
                 wait.payload()
                 continue
             deferred, request = wait.payload
+            if wait.on_room is not None:
+                deferred.call.connection.account.waiters.pop(wait.on_room, None)
+                wait.on_room = None
             if deferred.is_gone:
                 deferred.drop()
                 continue
-            results, size_bytes, _ = self._read(request, withheld=deferred.withholds_records)
+            results, size_bytes, _ = self._read(request, deferred.call.room_bytes())
             self.record_bytes += size_bytes
             deferred.respond(results)
 
@@ -181,7 +192,9 @@ class FetchApi:
             self.follower_read_bytes += size_bytes
         return fast_path.to_response.frame(correlation_id, watermark, log.log_start_offset, batches)
 
-    def _delay_fetch(self, call: Call, request: FetchRequest, *, has_records: bool) -> bool:
+    def _delay_fetch(
+        self, call: Call, request: FetchRequest, room_bytes: int, *, has_records: bool
+    ) -> bool:
         """Make a fetch wait, unless its logs hold enough already; return whether it waits."""
         node, bytes_max = self._node, min(request.bytes_max, self.bytes_max)
         minimum = FetchMinimum(node.store, request.bytes_min, bytes_max, request.committed)
@@ -200,6 +213,9 @@ class FetchApi:
         self.delayed_count += 1
         delay_ms = min(request.wait_max_ms, node.config.fetch_wait_ms_max)
         wait.timer = node.loop.call_later(delay_ms / 1000, self._on_timeout, wait)
+        if not room_bytes and any(at < log.high_watermark for log, at, _ in positions.values()):
+            wait.on_room = partial(self._on_timeout, wait)
+            call.connection.account.waiters[wait.on_room] = None
         return True
 
     def _on_timeout(self, wait: DelayedFetch) -> None:
@@ -250,7 +266,7 @@ class FetchApi:
     # --- reading -------------------------------------------------------------------------------
 
     def _read(
-        self, request: FetchRequest, *, withheld: bool
+        self, request: FetchRequest, memory_bytes: int
     ) -> tuple[list[FetchResult], int, bool]:
         """Read the available records of all requested partitions.
 
@@ -259,7 +275,8 @@ class FetchApi:
         results: list[FetchResult] = []
         size_bytes = 0
         respond_now = not request.partitions or self._node.closing
-        bytes_max = 0 if withheld else min(request.bytes_max, self.bytes_max)
+        bytes_max = min(request.bytes_max, self.bytes_max, memory_bytes)
+        withheld = not memory_bytes
         for wanted in request.partitions:
             room_bytes, first = bytes_max - size_bytes, not (size_bytes or withheld)
             result = self.read_partition(wanted, room_bytes, request, first=first)
@@ -268,7 +285,7 @@ class FetchApi:
             respond_now = (
                 respond_now or bool(result[0]) or result[5] != NO_REPLICA or result[6] >= 0
             )
-        return results, size_bytes, respond_now or size_bytes >= bytes_max
+        return results, size_bytes, respond_now or (size_bytes >= bytes_max and not withheld)
 
     def read_partition(
         self,

@@ -8,6 +8,7 @@ Rules:
 - A sessionless Kafka client chooses the order itself (KIP-74). For it, the two rules above apply
   only if the broker's limit on a response is lower than the client's.
 - A fetch yields to the event loop between partitions: see `requests.fetch_turns`.
+- A fetch shrinks, or waits, when memory is short: see `network.memory`.
 - A session keeps one timer across its requests. Most waits end long before their deadline.
 """
 
@@ -81,6 +82,7 @@ class PendingFetch:
         "_changes",
         "_deferred",
         "_is_capped",
+        "_lacks_memory",
         "_minimum",
         "_node",
         "_omitted",
@@ -112,6 +114,7 @@ class PendingFetch:
         self._call = call
         self._request = request
         self._deferred: DeferredResponse | None = None
+        self._lacks_memory = False
         self._unread: list[CachedPartition] = []
         wait_ms = min(request.wait_max_ms, node.config.fetch_wait_ms_max)
         self.deadline_s = session.used_s + wait_ms / 1000
@@ -182,9 +185,12 @@ class PendingFetch:
                 return None
             tree_reads = node.store.tree_reads
             unread = self._unread or self._start_read_pass()
+            if unread:
+                self._fit_memory()
             while unread:
                 self._read(unread.pop())
                 if unread and (stop_s is None or node.steady_s() >= stop_s):
+                    self._call.connection.account.charge(self, self._size_bytes)
                     add = turns.add_backlog if node.store.tree_reads > tree_reads else turns.add
                     add(self._resume)
                     return None
@@ -192,6 +198,14 @@ class PendingFetch:
             if stop_s is not None:
                 turns.end(stop_s)
         return self._finish()
+
+    def _fit_memory(self) -> None:
+        """Shrink the rest of the response to what the memory budget allows now."""
+        room_bytes = self._call.connection.account.room_bytes()
+        if room_bytes < self._remaining_bytes or room_bytes == self._remaining_bytes == 0:
+            self._remaining_bytes = room_bytes - self._size_bytes if room_bytes else _NO_ROOM
+            self._is_capped = True
+            self._lacks_memory = not (room_bytes or self._size_bytes)
 
     def _apply_changes(self) -> bool:
         """Apply some of the request's changes to the session; return whether all are applied."""
@@ -214,11 +228,14 @@ class PendingFetch:
 
     def _finish(self) -> Any:
         """After reading: wait for more, or return the response's message."""
-        session, found = self._session, self._results
+        session, found, account = self._session, self._results, self._call.connection.account
+        if account.size_bytes:
+            account.charge(self, 0)
         waits = (
             self._size_bytes < self._request.bytes_min
-            and self._remaining_bytes > 0
-            and not (self._respond_now or self._has_enough())
+            and (self._remaining_bytes > 0 or self._lacks_memory)
+            and not self._respond_now
+            and (not self._has_enough() or (self._lacks_memory and bool(self._omitted)))
         )
         if session.follows_request_order:
             session.owed = self._omitted if self._is_capped and self._remaining_bytes <= 0 else {}
@@ -229,6 +246,8 @@ class PendingFetch:
                 session.due[entry] = entry.offsets = None
             found.clear()
             self._wait()
+            if self._lacks_memory and self._omitted:
+                account.waiters[self.wake] = None
             return None
         self._reader.record_bytes += self._size_bytes
         session.poll = None
@@ -308,6 +327,8 @@ class PendingFetch:
             _set_timer(node, session, self.deadline_s)
 
     def _end_wait(self) -> None:
+        if self._lacks_memory:
+            self._call.connection.account.waiters.pop(self.wake, None)
         if self._session.wait is not None:
             self._node.waits.remove(self._session.wait)
         self._session.wait, self._respond_now = None, True

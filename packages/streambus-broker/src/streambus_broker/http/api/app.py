@@ -48,7 +48,6 @@ class RecordsApi:
         self._counters = broker.http_counters
         self._peers = PeerPool(broker.node, RETRY_S)
         self._requests: set[anyio.CancelScope] = set()
-        self._body_bytes = 0  # of all POST requests in progress
 
     def check_origin(self, app: ASGIApp) -> ASGIApp:
         """Wrap the port's application in the API's rules for browsers."""
@@ -110,22 +109,11 @@ class RecordsApi:
         bytes_max = config.request_bytes_max
         if media_type != BINARY:
             bytes_max = min(bytes_max, _JSON_BYTES_MAX)
-        _check_size(int(request.headers.get("content-length", 0)), bytes_max)
-        body = bytearray()
-        try:
-            with anyio.move_on_after(config.frame_timeout_ms / 1000) as deadline:
-                async for chunk in request.stream():
-                    body += chunk
-                    self._body_bytes += len(chunk)
-                    _check_size(len(body), bytes_max)
-                    if self._body_bytes > max(config.queued_bytes_max, len(body)):
-                        detail = "the requests in progress exceed queued_bytes_max; try again"
-                        raise RefusedError(ErrorCode.TOO_BUSY, detail)
-            if deadline.cancelled_caught:
-                raise InvalidRequestError("the body did not arrive within frame_timeout_ms", 408)
-            return _json_response(*await write.run(bytes(body), media_type))
-        finally:
-            self._body_bytes -= len(body)
+        if int(request.headers.get("content-length", 0)) > bytes_max:
+            raise _too_large_error(bytes_max)
+        # No variable keeps the body while its batches are written.
+        batches = await write.prepare(await _read_body(gateway, bytes_max), media_type)
+        return _json_response(*await write.run(batches))
 
     async def _follow(self, gateway: Gateway, request: Request, send: Send) -> None:
         if self._counters.streams >= self._config.http_api_streams_max:
@@ -134,20 +122,16 @@ class RecordsApi:
         try:
             with closing(EventStream(gateway, await open_cursor(gateway, "latest"))) as stream:
                 await stream.open()
-                await _send_events(stream, request, send, self._config.idle_timeout_ms / 1000)
+                await _send_events(stream, request, send)
         finally:
             self._counters.streams -= 1
 
 
-async def _send_events(stream: EventStream, request: Request, send: Send, stall_s: float) -> None:
-    """Run a stream until it ends, or until its client leaves or reads nothing for ``stall_s``."""
+async def _send_events(stream: EventStream, request: Request, send: Send) -> None:
+    """Run a stream until it ends, or until its client leaves or is disconnected for not reading."""
 
     async def emit(data: bytes) -> None:
-        timer = asyncio.get_running_loop().call_later(stall_s, request.scope["state"]["abort"])
-        try:
-            await send({"type": "http.response.body", "body": data, "more_body": bool(data)})
-        finally:
-            timer.cancel()
+        await send({"type": "http.response.body", "body": data, "more_body": bool(data)})
 
     async def respond() -> None:
         headers = Headers(_STREAM_HEADERS).raw
@@ -172,9 +156,18 @@ def _media_type(headers: Headers) -> str:
     return media_type
 
 
-def _check_size(size_bytes: int, bytes_max: int) -> None:
-    if size_bytes > bytes_max:
-        raise RefusedError(ErrorCode.FRAME_TOO_LARGE, f"the body has more than {bytes_max:,} bytes")
+async def _read_body(gateway: Gateway, bytes_max: int) -> bytes:
+    try:
+        body = await gateway.memory.read_body(bytes_max)
+    except TimeoutError:
+        raise InvalidRequestError("the body did not arrive within frame_timeout_ms", 408) from None
+    if body is None:
+        raise _too_large_error(bytes_max)
+    return body
+
+
+def _too_large_error(bytes_max: int) -> RefusedError:
+    return RefusedError(ErrorCode.FRAME_TOO_LARGE, f"the body has more than {bytes_max:,} bytes")
 
 
 def _json_response(status: int, document: object, **headers: str) -> Response:

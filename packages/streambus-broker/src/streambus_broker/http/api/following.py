@@ -19,7 +19,7 @@ from streambus_broker.http.api.gateway import RETRY_S
 from streambus_broker.http.api.reading import fetch_error, fetch_request, read_permission
 from streambus_broker.http.api.rendering import decoded_bytes_max, render_records, take
 from streambus_broker.http.refusals import problem_event
-from streambus_protocol import FetchedPartition, FetchResponse, NamedTuple, ProtocolError
+from streambus_protocol import FetchedPartition, NamedTuple, ProtocolError
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -48,6 +48,8 @@ class EventStream:
     def __init__(self, gateway: Gateway, cursor: Cursor) -> None:
         self._gateway = gateway
         self._cursor = cursor
+        # One append can complete the waiting fetches of all streams at once.
+        self._account = gateway.connection.account = gateway.memory.account
         self._now_s = gateway.node.loop.time
         self._fetches: dict[int, _Fetch] = {}  # by leader
         self._report_at_s: dict[int, float] = {}  # when to report each unavailable partition
@@ -80,6 +82,7 @@ class EventStream:
                     keepalive_at_s = self._now_s() + _KEEPALIVE_S
                 for leader in [at for at, each in self._fetches.items() if each.task.done()]:
                     await self._deliver(self._fetches.pop(leader).task.result(), emit)
+                    self._account.charge(leader, 0)
                 self._start_fetches(_FETCH_WAIT_MS)
                 await asyncio.wait(
                     [each.task for each in self._fetches.values()],
@@ -97,6 +100,7 @@ class EventStream:
         for leader, fetch in list(self._fetches.items()):
             if fetch.partitions != frozenset(groups.get(leader, ())):
                 self._fetches.pop(leader).task.cancel()
+                self._account.charge(leader, 0)
         for leader, partitions in groups.items():
             if leader not in self._fetches:
                 request = fetch_request(gateway, self._cursor, partitions, wait_ms)
@@ -106,7 +110,7 @@ class EventStream:
     async def _fetch(self, leader: int, request: FetchRequest) -> _Results:
         retry_at_s, wait_ms = self._now_s() + RETRY_S, request.wait_max_ms
         try:
-            found = (await self._gateway.send(leader, request, FetchResponse, wait_ms)).partitions
+            found = (await self._gateway.fetch(leader, request, leader)).partitions
         except RefusedError as error:
             failed = FetchedPartition(error.code, error.detail, -1, -1, b"")
             found = (failed,) * len(request.partitions)

@@ -13,11 +13,20 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from streambus_broker.controller.quotas import HANDLER
 from streambus_broker.errors import RefusedError
+from streambus_broker.http.api.rendering import rendering_bytes
 from streambus_broker.http.local_connection import LocalConnection
+from streambus_broker.http.memory import memory_of, no_memory_error
 from streambus_broker.network.calls import run_in_thread
 from streambus_broker.network.peers import PeerError
 from streambus_broker.requests.pipeline import WRITER_PAUSE_MS_MAX
-from streambus_protocol import ErrorCode, MetadataRequest, MetadataResponse, api_of
+from streambus_protocol import (
+    ErrorCode,
+    FetchRequest,
+    FetchResponse,
+    MetadataRequest,
+    MetadataResponse,
+    api_of,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Container, Iterable
@@ -46,6 +55,7 @@ class Gateway:
         counters: The API's counters.
         name: The topic's name.
         query: The request's parameters.
+        memory: The request's part of the memory budget.
         connection: The caller's connection to the request pipeline.
     """
 
@@ -58,6 +68,7 @@ class Gateway:
         self.query = query
         address = request.client.host if request.client else ""
         self.connection = LocalConnection(broker, request.scope["state"].get("caller"), address)
+        self.memory = memory_of(request.scope)
         self._pipeline = broker.pipeline
         self._peers = peers
         self._deadline_s: float | None = None
@@ -146,6 +157,26 @@ class Gateway:
             if peer.last_contact_s == contact_s or error.code == ErrorCode.NOT_AUTHENTICATED:
                 peer.close()  # otherwise it still works for the other requests that share it
             raise RefusedError(ErrorCode.REQUEST_TIMED_OUT, f"broker {leader}: {error}") from error
+
+    async def fetch(self, leader: int, request: FetchRequest, key: object) -> FetchResponse:
+        """Like `send`, but wait for memory, and charge the records to the account under ``key``.
+
+        Raises:
+            RefusedError: As for `send`, or there was no memory for ``timeout_ms``.
+        """
+        account = self.memory.account
+        while True:
+            try:
+                async with asyncio.timeout(self.query["timeout_ms"] / 1000):
+                    await account.wait_for_room()
+            except TimeoutError:
+                raise no_memory_error() from None
+            response = await self.send(leader, request, FetchResponse, request.wait_max_ms)
+            size_bytes = sum(rendering_bytes(each.batches) for each in response.partitions)
+            if not size_bytes or account.room_bytes():
+                account.charge(key, size_bytes)
+                return response
+            del response  # other readers have taken the memory meanwhile
 
     async def retry(
         self,

@@ -24,7 +24,6 @@ from streambus_protocol import (
     FetchedPartition,
     FetchPartition,
     FetchRequest,
-    FetchResponse,
     ListOffsetsRequest,
     ListOffsetsResponse,
     OffsetQuery,
@@ -104,10 +103,12 @@ async def read_page(gateway: Gateway) -> bytes:
     query, cursor = gateway.query, await open_cursor(gateway, "earliest")
     stops = await _find_stops(gateway, list(cursor.positions))
     records: list[bytes] = []
-    room_bytes = _PAGE_BYTES
+    room_bytes, account = _PAGE_BYTES, gateway.memory.account
     # A position beyond its stop is fetched too, so that the leader checks its range.
     unread = [at for at, stop in stops.items() if cursor.positions[at].offset != stop]
     while unread and room_bytes > 0 and len(records) < query["limit"]:
+        if records and not account.room_bytes():
+            break
         partition = unread[0]
         try:
             wanted, fetched = await gateway.retry(partial(_fetch, gateway, cursor, partition))
@@ -122,7 +123,11 @@ async def read_page(gateway: Gateway) -> bytes:
         room_bytes -= sum(map(len, taken))
         if not wanted.offset < cursor.positions[partition].offset < stops[partition]:
             del unread[0]
+        del fetched, lines, work
+        account.charge("page", _PAGE_BYTES - room_bytes)
+        account.charge("fetched", 0)
         await asyncio.sleep(0)  # local fetches do not yield
+    account.charge("page", 0)  # the response is charged instead
     gateway.counters.records_out += len(records)
     has_more = any(cursor.positions[at].offset < stop for at, stop in stops.items())
     parts = (b",".join(records), str(cursor).encode(), b"true" if has_more else b"false")
@@ -145,7 +150,7 @@ async def _fetch(
 ) -> tuple[FetchPartition, FetchedPartition]:
     cursor.reconcile(gateway.topic(), gateway.node.state.truncations)
     request = fetch_request(gateway, cursor, (partition,), 0)
-    response = await gateway.send(gateway.leader_of(partition), request, FetchResponse)
+    response = await gateway.fetch(gateway.leader_of(partition), request, "fetched")
     [wanted], [fetched] = request.partitions, response.partitions
     if fetched.error:
         raise fetch_error(wanted, fetched)

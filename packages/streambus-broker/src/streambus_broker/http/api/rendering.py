@@ -17,6 +17,9 @@ if TYPE_CHECKING:
     from streambus_broker.http.api.cursor import Cursor
     from streambus_protocol import FetchedPartition, FetchPartition
 
+_COPIES = 5  # a value is decoded, escaped, encoded and framed
+_RECORD_BYTES = 100
+
 
 def render_records(
     cursor: Cursor,
@@ -61,6 +64,15 @@ def take(items: Iterator[bytes], bytes_max: int, count_max: int = INT64_MAX) -> 
 def decoded_bytes_max(batches: bytes) -> int:
     """An upper bound of the batches' size after decompression."""
     return INT64_MAX if any(each.codec for each, _ in iterate_batches(batches)) else len(batches)
+
+
+def rendering_bytes(batches: bytes) -> int:
+    """Estimate the memory that `render_records` and its caller hold for these batches."""
+    sizes = (
+        _COPIES * each.columns_length + _RECORD_BYTES * each.record_count
+        for each, _ in iterate_batches(batches)
+    )
+    return 2 * len(batches) + max(sizes, default=0)
 
 
 def _with_json_value(record: Record) -> str:

@@ -35,6 +35,7 @@ if TYPE_CHECKING:
     from streambus_broker.http.api.gateway import Gateway
 
 _ENVELOPE_BYTES = 512  # of a request around one batch, with the longest topic name
+_RESULT_BYTES = 300  # the memory of the outcome of one record
 _SAFE_TO_RETRY = (
     ErrorCode.LEADER_NOT_AVAILABLE,
     ErrorCode.BROKER_SHUTTING_DOWN,
@@ -64,14 +65,9 @@ class Write:
         gateway.admit(self._request(0, b""), BYTES_IN)
         check_not_internal(gateway.name)
 
-    async def run(self, body: bytes, media_type: str) -> tuple[int, dict[str, object]]:
-        """Write the body's records; return the response's status and JSON.
-
-        Raises:
-            RefusedError, ProtocolError: The request is refused as a whole; nothing was written.
-        """
+    async def run(self, prepared: dict[int, list[Batch]]) -> tuple[int, dict[str, object]]:
+        """Write the result of `prepare`; return the response's status and JSON."""
         counters = self._gateway.counters
-        prepared = await self._prepare(body, media_type)
         counters.pending_writes += 1
         try:
             async with asyncio.TaskGroup() as group:
@@ -83,7 +79,12 @@ class Write:
         status, problem = max(self._failures, key=lambda each: each[0], default=(200, {}))
         return status, {**problem, "records": [each for _, each in sorted(self._results.items())]}
 
-    async def _prepare(self, body: bytes, media_type: str) -> dict[int, list[Batch]]:
+    async def prepare(self, body: bytes, media_type: str) -> dict[int, list[Batch]]:
+        """Convert a body to batches, by partition.
+
+        Raises:
+            RefusedError, ProtocolError: The request is refused as a whole.
+        """
         gateway, node, query = self._gateway, self._gateway.node, self._gateway.query
         topic = await gateway.retry(partial(gateway.find_topic, create=True))
         settings = node.settings.of_topic(topic)
@@ -109,11 +110,13 @@ class Write:
 
         records_max = 1 if media_type == BINARY else len(body) // len('{"value":""}')
         prepared = await gateway.compute(encode, len(body) + records_max * key_bytes)
+        body = b""
+        every = [batch for batches in prepared.values() for batch in batches]
+        gateway.memory.charge_body(sum(len(data) + _RESULT_BYTES * len(at) for at, data in every))
         time_slice = TimeSlice(node.server, node.steady_s)
-        for batches in prepared.values():
-            for batch in batches:
-                await time_slice.yield_if_expired()
-                check_settings(node, topic, batch.data)
+        for batch in every:
+            await time_slice.yield_if_expired()
+            check_settings(node, topic, batch.data)
         return prepared
 
     async def _write_partition(self, partition: int, batches: list[Batch]) -> None:

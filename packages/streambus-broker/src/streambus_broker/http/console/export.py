@@ -22,6 +22,7 @@ from streambus_broker.http.console.predicates import bounds_of
 from streambus_broker.http.console.render import as_text
 from streambus_broker.http.console.search import Budget, find
 from streambus_broker.http.console.topic_page import decode_subjects, read_search, resolve_bounds
+from streambus_broker.http.memory import memory_of, no_memory_error
 from streambus_broker.network.calls import run_in_thread
 from streambus_client import record_as_json
 from streambus_protocol import ErrorCode
@@ -87,11 +88,14 @@ async def _collect_rows(
     bounds = await resolve_bounds(page, topic, extents, wanted)
     extents = await reader.add_max_timestamps(topic.name, extents)
     rows: list[bytes] = []
+    account = memory_of(page.request.scope).account
     start, size_bytes, deadline_s = PageCursor(), 0, loop.time() + _TIME_MAX_S
     while True:
         async with page.search_slots:
             if await page.request.is_disconnected():
                 raise ClientDisconnect
+            if not account.room_bytes() and account.size_bytes < account.budget.response_bytes:
+                raise no_memory_error()
             budget = Budget(_STEP_BYTES, _STEP_S)
             found = await find(
                 reader, topic.name, extents, node,
@@ -105,6 +109,7 @@ async def _collect_rows(
                     limit = f"{counted(RECORDS_MAX, 'record')} or {size(_BYTES_MAX)}"
                     return rows, f"The results exceed the limit of {limit}."
                 rows.append(row)
+                account.charge("export", size_bytes)
         if found.rest is None:  # every step tries the failed partitions again
             problems = [f"Partition {n} cannot be read: {why}" for n, why in found.problems.items()]
             return rows, "".join(problems[:1])

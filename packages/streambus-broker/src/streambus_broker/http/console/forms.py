@@ -18,6 +18,7 @@ from streambus_broker.errors import RefusedError, UncertainError
 from streambus_broker.http.console.actions import ACTIONS
 from streambus_broker.http.console.page_request import NotFoundError
 from streambus_broker.http.cross_site import host_of, is_ip_or_localhost
+from streambus_broker.http.memory import memory_of
 from streambus_broker.http.view import allows_anonymous
 from streambus_broker.network.calls import run_in_thread
 from streambus_broker.network.peers import PeerError
@@ -120,12 +121,13 @@ async def _read_form(request: Request) -> dict[str, str]:
     Raises:
         RefusedError: The form is too large or malformed.
     """
-    body = b""
-    async for part in request.stream():
-        body += part
-        if len(body) > _FORM_BYTES_MAX:
-            detail = f"the form exceeds the limit of {_FORM_BYTES_MAX} bytes; use the command line"
-            raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
+    try:
+        body = await memory_of(request.scope).read_body(_FORM_BYTES_MAX)
+    except TimeoutError:
+        raise RefusedError(ErrorCode.INVALID_REQUEST, "the form did not arrive in time") from None
+    if body is None:
+        detail = f"the form exceeds the limit of {_FORM_BYTES_MAX} bytes; use the command line"
+        raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
     try:
         return await run_in_thread(_parse_form, body)
     except ValueError as error:

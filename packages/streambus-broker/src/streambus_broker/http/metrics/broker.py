@@ -311,6 +311,9 @@ def _network(broker: BrokerView) -> Iterator[Metric]:
     yield _counter("bad_requests", "Malformed requests.", server.bad_requests)
     yield _counter("unexpected_errors", "Internal broker errors.", server.unexpected_errors)
     yield _gauge("unfinished_frame_bytes", "Bytes of unfinished requests.", server.held_bytes)
+    memory = server.memory
+    yield _gauge("unsent_response_bytes", "Bytes held for unsent responses.", memory.response_bytes)
+    yield _counter("fetch_memory_waits", "Times that a fetch found no memory.", memory.denials)
     yield _counter(
         "reading_paused", "Times that reading from a client was paused.", server.reading_paused
     )
