@@ -17,7 +17,13 @@ from pathlib import Path
 
 import pytest
 
-from streambus_protocol import CreateTopicsRequest, ErrorResponse, NewTopic, FetchPartition, FetchRequest
+from streambus_protocol import (
+    CreateTopicsRequest,
+    ErrorResponse,
+    FetchPartition,
+    FetchRequest,
+    NewTopic,
+)
 from streambus_protocol.kafka.messages import fetch
 from tests.broker.raw import RawClient
 from tests.support.kafka_client import KafkaClient
@@ -53,7 +59,9 @@ class Site:
         stack.enter_context(self.process)
         stack.callback(self.process.kill)
         wait_until(self._connect)
-        create = CreateTopicsRequest((NewTopic("t", PARTITIONS, 1, {"retention_ms": "-1"}),), WAIT_MS, False)
+        create = CreateTopicsRequest(
+            (NewTopic("t", PARTITIONS, 1, {"retention_ms": "-1"}),), WAIT_MS, False
+        )
         wait_until(lambda: not isinstance(self.writer.call(create), ErrorResponse), timeout_s=60)
 
     def _connect(self):

@@ -249,6 +249,7 @@ class DataServer:
         new.transport, new.address, new.listener = transport, old.address, old.listener
         new.principal, new.expiry_tick = old.principal, old.expiry_tick
         new.channel_binding = old.channel_binding
+        old.account.close()
         del self.connections[old]
         self.connections[new] = None
         if old.is_encrypted:

@@ -1,0 +1,110 @@
+"""Readers share a small memory budget; simulated, because its rules count seconds."""
+
+import asyncio
+
+import pytest
+
+from streambus_broker.http.local_connection import LocalConnection
+from streambus_broker.network.memory import Account, MemoryBudget
+from streambus_broker.testing import SimulatedCluster
+from streambus_client import AsyncConsumer
+from streambus_protocol import QueueFetchRequest, QueueFetchResponse, QueuePartition
+from tests.links.sites import TOPIC, Site
+
+MIB = 1 << 20
+
+
+class Reader:
+    """Fetches a batch of 1 MiB again and again; it takes ``read_s`` for each."""
+
+    def __init__(self, budget, read_s, *, stalls=False):
+        self.count, self.evictions, self.peak_bytes = 0, [], 0
+        progress = int if stalls else asyncio.get_running_loop().time
+        self.account = Account(budget, self.evictions.append, progress)
+        self.task = asyncio.create_task(self._read(read_s))
+
+    async def _read(self, read_s):
+        account = self.account
+        while not self.evictions:
+            await account.wait_for_room()
+            account.is_blocked = True
+            account.charge(self, MIB)
+            self.peak_bytes = max(self.peak_bytes, account.budget.response_bytes)
+            await asyncio.sleep(read_s)
+            account.is_blocked, self.count = False, self.count + 1
+            account.charge(self, 0)
+            await asyncio.sleep(0.01)
+
+
+@pytest.mark.parametrize("stalls", [False, True])
+def test_slow_readers_take_turns_and_leave_room_for_a_fast_one(stalls):
+    async def program():
+        budget = MemoryBudget(asyncio.get_running_loop(), 256 * MIB, 600)
+        crowd = [Reader(budget, 999 if stalls else 10, stalls=stalls) for _ in range(400)]
+        await asyncio.sleep(1)
+        fast = Reader(budget, 0.09)
+        await asyncio.sleep(5)
+        assert fast.count > 40
+        await asyncio.sleep(55)
+        assert fast.count > 550
+        assert max(each.peak_bytes for each in crowd) <= 160 * MIB
+        evicted_count = sum(bool(each.evictions) for each in crowd)
+        assert evicted_count > 200 if stalls else evicted_count < 10
+        assert all(each.peak_bytes for each in crowd)
+        for each in (*crowd, fast):
+            each.task.cancel()
+            each.account.close()
+        assert budget.response_bytes == 0
+
+    SimulatedCluster(brokers=1).run(program)
+
+
+def test_responses_beyond_the_whole_budget_close_connections():
+    async def program():
+        budget, reasons = MemoryBudget(asyncio.get_running_loop(), 8 * MIB, 600), []
+        for _ in range(20):
+            account = Account(budget, reasons.append, int)
+            account.is_blocked = True
+            account.charge("metadata", MIB)
+        assert (budget.response_bytes, len(reasons)) == (9 * MIB, 11)
+
+    SimulatedCluster(brokers=1).run(program)
+
+
+async def consume(site, _):
+    async with AsyncConsumer(site.address, TOPIC, start="earliest", random=site.random) as consumer:
+        return (await anext(aiter(consumer))).value
+
+
+async def acquire(_, broker):
+    connection = LocalConnection(broker, None, "")
+    connection.account = Account(broker.node.server.memory, pytest.fail, int)
+    request = QueueFetchRequest("q", "m", (QueuePartition(TOPIC, 0),), 10, MIB, 30_000)
+    return (await connection.request(request, QueueFetchResponse)).partitions[0].batches
+
+
+@pytest.mark.parametrize("read", [consume, acquire])
+def test_a_fetch_waits_for_memory_while_a_producer_does_not(read):
+    site = Site(0, brokers=1, queued_bytes_max=8 * MIB)
+
+    async def program():
+        async with site.connected():
+            broker = site.machines[1].broker
+            await site.admin.create_topic(TOPIC)
+            await site.admin.create_queue("q", TOPIC)
+            budget = broker.node.server.memory
+            pool, reserve = (Account(budget, pytest.fail, int) for _ in range(2))
+            reserve.is_borrowing = True
+            for each in (pool, reserve):
+                each.charge("response", 3 * MIB)
+            await site.write(b"value")
+            reading = asyncio.create_task(read(site, broker))
+            await asyncio.sleep(3.1)
+            assert not reading.done()
+            assert 0 < budget.denials < 20
+            pool.close()
+            reserve.close()
+            assert b"value" in await asyncio.wait_for(reading, 0.2)
+            assert budget.response_bytes == 0
+
+    site.run(program, limit_s=600)
