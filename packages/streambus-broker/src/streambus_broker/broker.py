@@ -29,6 +29,7 @@ from streambus_broker.coordinators.service import CHECK_INTERVAL_S as COORDINATE
 from streambus_broker.coordinators.service import EXPIRE_S, CoordinatorService
 from streambus_broker.coordinators.txn.hanging import CHECK_S as HANGING_S
 from streambus_broker.coordinators.txn.hanging import HangingTransactions
+from streambus_broker.coordinators.unused_settings import SETTINGS_CHECK_S, UnusedSettings
 from streambus_broker.data_directory import DataDirectory
 from streambus_broker.environment import Environment, steady_clock_s
 from streambus_broker.errors import DataDirectoryError, RefusedError, StoredStateError
@@ -443,6 +444,8 @@ class Broker(BrokerAliases):
         hanging = HangingTransactions(node, self.coordinators, quorum.transport)
         jobs.every(HANGING_S, "hanging_transactions", hanging.check)
         jobs.every(EXPIRE_S, "expire_groups", self.coordinators.expire)
+        unused = UnusedSettings(node, self.coordinators, quorum.propose)
+        jobs.every(SETTINGS_CHECK_S, "expire_settings", unused.expire)
         jobs.every(ACTIVATE_S, "activate_queues", self.queues.activate)
         jobs.every(LAG_REFRESH_INTERVAL_S, "group_lag", self.ends.refresh)
         jobs.every(CHECK_INTERVAL_S, "watch_storage", storage.check)

@@ -437,6 +437,16 @@ class BrokerConfig(ConfigAliases):
         30 * DAY_MS, "time in ms without members after which a group's offsets expire",
         minimum=SECOND_MS, maximum=INT64_MAX,
     )  # fmt: skip
+    groups_max: int = setting(
+        500_000, "maximum groups and queues; each partition of the coordination log holds an "
+        "equal share",
+        minimum=1, maximum=INT64_MAX,
+    )  # fmt: skip
+    metrics_empty_group_offsets_max: int = setting(
+        5_000, "maximum offsets of groups without members in a broker's lag metrics; the groups "
+        "that were used last are reported",
+        minimum=0, maximum=INT64_MAX,
+    )  # fmt: skip
     transaction_timeout_ms: int = setting(
         MINUTE_MS, "time in ms that a transaction may be open before it is aborted",
         minimum=SECOND_MS, maximum=DAY_MS,

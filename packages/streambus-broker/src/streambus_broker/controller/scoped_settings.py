@@ -1,7 +1,7 @@
 """The stored settings of single brokers and groups. Pure.
 
 As in Kafka, a group's settings are independent of the group: they can be set before its first
-member joins, and they remain when it is deleted.
+member joins, and they remain when it is deleted, until `coordinators.unused_settings` removes them.
 """
 
 from __future__ import annotations
@@ -55,6 +55,16 @@ class ScopedSettings:
     def rows(self) -> list[tuple[str, str, Values]]:
         """The form that snapshots store."""
         return [(*key, values) for key, values in self._values.items()]
+
+    def with_values(self, scope: str, name: str, values: Values) -> ScopedSettings:
+        """A copy in which one name has these values."""
+        changed = ScopedSettings()
+        changed._values, changed._groups = self._values.copy(), self._groups.copy()
+        changed._groups.pop(name, None)
+        changed._values[scope, name] = values
+        if not values:
+            del changed._values[scope, name]
+        return changed
 
     def get(self, scope: str, name: str) -> Values:
         """The values that are set for exactly this name."""

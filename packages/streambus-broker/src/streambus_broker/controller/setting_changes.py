@@ -14,7 +14,7 @@ from streambus_broker.config.scoped import (
 )
 from streambus_broker.config.topics import level_of_value
 from streambus_broker.controller import commands as c
-from streambus_broker.controller.scoped_settings import ScopedSettings, check_values
+from streambus_broker.controller.scoped_settings import check_values
 from streambus_broker.controller.settings import level_of_setting
 from streambus_broker.controller.state import MetadataDelta
 from streambus_broker.controller.topic_defaults import BUILT_IN, CREATION_TIME_SETTING
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from streambus_broker.controller.scoped_settings import Values
     from streambus_broker.controller.state import ClusterState
 
-_NAMES_MAX = 10_000
+NAMES_MAX = 10_000
 _NAME_CHARACTERS_MAX = 1_000
 _UNIFORM_DEFAULTS = {
     DEFAULT_MIN_IN_SYNC: "the minimum of in-sync replicas",
@@ -92,11 +92,11 @@ def alter(state: ClusterState, command: c.AlterSettings) -> MetadataDelta:
     shared = _cluster_keys(scope, name)
     settings = {key: value for key, value in state.settings.items() if key not in shared}
     settings |= {key: values.pop(key) for key in shared if key in values}
-    scoped = ScopedSettings([*state.scoped_settings.rows(), (scope, name, values)])
+    scoped = state.scoped_settings.with_values(scope, name, values)
     if scope == BROKER:
         return MetadataDelta(settings=settings, scoped_settings=scoped)
-    if len(scoped) > max(_NAMES_MAX, len(state.scoped_settings)):
-        detail = f"at most {_NAMES_MAX} groups can have settings; reset those of unused groups"
+    if len(scoped) > max(NAMES_MAX, len(state.scoped_settings)):
+        detail = f"at most {NAMES_MAX} groups can have settings; delete unused groups, then retry"
         raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
     return MetadataDelta(scoped_settings=scoped)
 

@@ -28,6 +28,7 @@ from streambus_broker.coordinators.entries import (
     SHARE_TYPES,
     ClaimValue,
     EncodedEntries,
+    GroupValue,
     Kind,
     prepare_entries,
 )
@@ -54,6 +55,7 @@ from streambus_broker.partitions.append import append
 from streambus_broker.partitions.node import wait_for_commit, when_committed
 from streambus_protocol import (
     ACKS_ALL,
+    COORDINATION_PARTITIONS,
     CommitOffsetsResponse,
     ErrorCode,
     GroupHeartbeatResponse,
@@ -729,6 +731,8 @@ class Coordinator:
         entries, keys, values, sizes = (
             decision if isinstance(decision, EncodedEntries) else prepare_entries(decision)
         )
+        if len(self.shard.groups) * COORDINATION_PARTITIONS >= self._node.config.groups_max:
+            self._refuse_new_groups(entries)
         batch = encode_batch(values, keys, base_timestamp_ms=self._node.clock_ms())
         try:
             appended = append(self._node, self.replica, batch, ACKS_ALL)
@@ -739,6 +743,15 @@ class Coordinator:
                 error.code, f"the coordinator's update is too large to store: {error}"
             ) from error
         self.shard.apply_all(appended.base_offset, zip(entries, sizes, strict=True))
+
+    def _refuse_new_groups(self, entries: Sequence[Entry]) -> None:
+        """Enforce ``groups_max``, except on a transaction, which must be able to complete."""
+        for key, value in entries:
+            is_new = key.group not in self.shard.groups
+            if is_new and isinstance(value, GroupValue) and not value.transactional:
+                detail = "the cluster has reached groups_max: delete unused groups, or raise it"
+                self._node.cluster_logger.warning("coordinate", detail, sparse=True)
+                raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
 
     def _respond(self, deferred: DeferredResponse, message: Any) -> None:
         """Respond once the current state is committed."""

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from streambus_broker.network.calls import TimeSlice
 from streambus_broker.network.peers import PeerError
-from streambus_broker.network.steps import collect_in_steps
+from streambus_broker.network.steps import collect_in_steps, sort_in_steps
 from streambus_broker.partitions.marker_counts import count_indexed_markers, count_markers
 from streambus_protocol import (
     LATEST,
@@ -24,7 +24,9 @@ from streambus_protocol import (
 if TYPE_CHECKING:
     from streambus_broker.coordinators.entries import ClaimValue
     from streambus_broker.coordinators.service import CoordinatorService
+    from streambus_broker.coordinators.shard import Group
     from streambus_broker.network.peers import PeerConnection
+    from streambus_broker.network.steps import Steps
     from streambus_broker.partitions.node import Node
     from streambus_broker.quorum.raft_transport import RaftTransport
 
@@ -57,6 +59,28 @@ class LagTracker:
         self._coordinators = coordinators
         self._transport = transport
         self._remote_sample = _Sample({}, {})
+
+    def reported_groups(self) -> Steps[tuple[list[Group], int]]:
+        """Select the groups that have lag metrics, and count the others.
+
+        Abandoned groups stay for weeks, so the groups without members are limited.
+        """
+        reported: list[Group] = []
+        empty: list[tuple[int, Group]] = []
+        for group in self._coordinators.groups():
+            yield
+            if group.members or group.classic or group.is_queue or group.value is None:
+                reported.append(group)
+            else:  # consumers that choose their partitions commit without being members
+                commits_ms = (claim.committed_ms for claim in group.claims.values())
+                empty.append((max((group.value.emptied_ms, *commits_ms)), group))
+        room, count = self._node.config.metrics_empty_group_offsets_max, len(reported) + len(empty)
+        for _, group in (yield from sort_in_steps(empty, lambda each: -each[0])):
+            if room <= 0:
+                break
+            room -= len(group.claims) or 1
+            reported.append(group)
+        return reported, count - len(reported)
 
     def lag(self, group: str, claim: ClaimValue) -> int | None:
         """Count a group's unfinished records; None if the partition's end is not known."""
@@ -95,20 +119,20 @@ class LagTracker:
         local: list[MarkerQuery] = []
         remote: dict[int, list[tuple[str, ClaimValue]]] = {}
         turn = TimeSlice(node.server, node.steady_s)
-        for coordinator in await self._coordinators.all():
-            for group in list(coordinator.shard.groups.values()):
-                for claim in list(group.claims.values()):
-                    await turn.yield_if_expired()
-                    where, topic = (
-                        (claim.topic, claim.partition),
-                        node.state.topics.get(claim.topic),
-                    )
-                    if self._is_in_sync(*where):
-                        if 0 <= claim.offset < (end := node.logs[where].high_watermark):
-                            local.append(_marker_query(claim, end))
-                    elif topic is not None and claim.partition < len(topic.partitions):
-                        leader = topic.partitions[claim.partition].leader
-                        remote.setdefault(leader, []).append((group.name, claim))
+        await self._coordinators.all()
+        for group in (await turn.run(self.reported_groups()))[0]:
+            for claim in list(group.claims.values()):
+                await turn.yield_if_expired()
+                where, topic = (
+                    (claim.topic, claim.partition),
+                    node.state.topics.get(claim.topic),
+                )
+                if self._is_in_sync(*where):
+                    if 0 <= claim.offset < (end := node.logs[where].high_watermark):
+                        local.append(_marker_query(claim, end))
+                elif topic is not None and claim.partition < len(topic.partitions):
+                    leader = topic.partitions[claim.partition].leader
+                    remote.setdefault(leader, []).append((group.name, claim))
         await count_markers(node, CountMarkersRequest(tuple(local)))
         sample = _Sample({}, {})
         for leader, claims in remote.items():

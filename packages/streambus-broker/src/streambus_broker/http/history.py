@@ -109,9 +109,10 @@ class History:
         )
 
     def _lag(self) -> Steps[int]:
+        groups, _ = yield from self._broker.ends.reported_groups()
         lags = yield from collect_in_steps(
             self._broker.ends.lag(group.name, claim) or 0
-            for group in self._broker.coordinators.groups()
+            for group in groups
             for claim in list(group.claims.values())
         )
         return sum(lags)

@@ -256,6 +256,8 @@ class SourceHandlers:
 
     async def _search_markers(self, request: LinkFetchRequest) -> None:
         """Find out which partitions have transactions, if compacted batches are requested."""
+        for partition_id in [each for each in self._searches if each not in self._node.replicas]:
+            del self._searches[partition_id]
         for requested in request.partitions:
             with suppress(RefusedError):  # `_read_all` reports the error
                 replica = self._replica(requested)

@@ -64,6 +64,8 @@ class Compactor:
             CompactionError: As for `compact`.
         """
         now_s, default_s = self._node.loop.time(), self._default_interval_s()
+        for partition_id in self._unreclaimed.keys() - self._node.replicas.keys():
+            del self._unreclaimed[partition_id]
         by_interval: dict[float, list[Replica]] = {}
         for replica in self._node.replicas.values():
             settings, interval_s = replica.stored.log.settings, default_s

@@ -119,6 +119,9 @@ class QueueService:
         """
         self._check_request(request.group, request.partitions)
         session = session or self._session(call.connection, request.group, request.member_id)
+        if len(session.partitions) > len(request.partitions):  # deleted or moved partitions
+            for where in [at for at, each in session.partitions.items() if each.closed]:
+                del session.partitions[where]
         pending, ready = PendingFetch(self._node, call, session, request, access), []
         found = await self._open(request.group, request.partitions, session.partitions, create=True)
         for where, partition in found.items():

@@ -60,6 +60,7 @@ if TYPE_CHECKING:
     from streambus_broker.requests.fast_path import FetchFastPath
 
 _FRAME_OVERHEAD_BYTES = 256 * 1024  # reserved in a frame for everything but records
+_WAITS_PER_CONNECTION_MAX = 2_000
 _FIELD_COUNTS = {0: 5, 1: 6, 2: 7}
 """The number of `FetchedPartition` fields in each API version that predates fetch sessions."""
 
@@ -113,6 +114,7 @@ class FetchApi:
         room_bytes = call.room_bytes()
         results, size_bytes, respond_now = self._read(request, room_bytes)
         respond_now |= not room_bytes and call.withholds_records
+        respond_now |= not self._may_wait(call.connection)
         is_short = size_bytes < request.bytes_min and request.wait_max_ms and not respond_now
         if is_short and self._delay_fetch(call, request, room_bytes, has_records=size_bytes > 0):
             return None
@@ -191,6 +193,12 @@ class FetchApi:
             self.follower_reads += 1
             self.follower_read_bytes += size_bytes
         return fast_path.to_response.frame(correlation_id, watermark, log.log_start_offset, batches)
+
+    def _may_wait(self, connection: Connection) -> bool:
+        """Limit the waiting fetches, which a client can pipeline and leave behind."""
+        per_connection = _WAITS_PER_CONNECTION_MAX
+        has_room = self._node.waits.count < per_connection + 4 * self._node.config.connections_max
+        return connection.is_peer or (has_room and connection.pending < per_connection)
 
     def _delay_fetch(
         self, call: Call, request: FetchRequest, room_bytes: int, *, has_records: bool

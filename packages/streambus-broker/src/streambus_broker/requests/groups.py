@@ -9,6 +9,7 @@ from functools import partial
 from operator import attrgetter
 from typing import TYPE_CHECKING
 
+from streambus_broker.config.scoped import GROUP
 from streambus_broker.controller.acl_checks import check_not_denied, is_allowed
 from streambus_broker.controller.acls import DENY
 from streambus_broker.coordinators.coordinator import unknown_group_error
@@ -16,6 +17,7 @@ from streambus_broker.coordinators.group.classic import assigned_partitions, cla
 from streambus_broker.coordinators.group.membership import TOPICS_MAX
 from streambus_broker.coordinators.group.names import check_name
 from streambus_broker.coordinators.group.offsets import OffsetReset
+from streambus_broker.coordinators.unused_settings import remove_settings
 from streambus_broker.errors import RefusedError
 from streambus_broker.network.calls import TimeSlice, free_gradually
 from streambus_broker.network.steps import (
@@ -49,6 +51,7 @@ if TYPE_CHECKING:
     from streambus_broker.coordinators.service import CoordinatorService
     from streambus_broker.coordinators.shard import Group
     from streambus_broker.network.calls import Call
+    from streambus_broker.partitions.interfaces import Propose
     from streambus_broker.partitions.node import Node
     from streambus_broker.requests.pipeline import Serve
     from streambus_protocol import EndTransactionRequest, GroupOffset
@@ -64,9 +67,11 @@ class GroupsApi:
     Args:
         node: This broker.
         coordinators: This broker's coordinators.
+        propose: Changes the metadata.
     """
 
-    def __init__(self, node: Node, coordinators: CoordinatorService) -> None:
+    def __init__(self, node: Node, coordinators: CoordinatorService, propose: Propose) -> None:
+        self._propose = propose
         self._node = node
         self._coordinators = coordinators
 
@@ -128,7 +133,14 @@ class GroupsApi:
         check_name(request.group, self._node.state.cluster.level)
         coordinator = self._coordinators.for_group(request.group)
         if request.delete:
+            group = coordinator.shard.groups.get(request.group)
+            was_queue = group is not None and group.is_queue
             coordinator.delete(request.group, dry_run=request.validate_only)
+            if was_queue and (values := self._node.state.scoped_settings.get(GROUP, request.group)):
+                await coordinator.committed()
+                if request.group not in coordinator.shard.groups:
+                    await remove_settings(self._propose, request.group, values)  # or they expire
+                return AlterGroupResponse(0, None)
         else:
             time_slice = TimeSlice(self._node.server, self._node.steady_s)
             if len(request.offsets) > _MANY_OFFSETS:

@@ -154,7 +154,7 @@ def group_rows(
     node: Node, quorum: MetadataQuorum, coordinators: CoordinatorService
 ) -> Iterable[ApiHandler]:
     """The APIs of groups, and of the settings of groups and brokers."""
-    groups = GroupsApi(node, coordinators)
+    groups = GroupsApi(node, coordinators, quorum.propose)
     settings = partial(alter_settings, node, quorum.propose, DeadLetterAccess(node, quorum, groups))
     return (
         _client(

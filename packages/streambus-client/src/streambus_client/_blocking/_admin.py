@@ -534,7 +534,8 @@ class Admin(Client):
         """Change a group's settings; return all of them, with the source ``group`` or ``default``.
 
         Args:
-            name: the group, which need not exist. Its settings remain when it is deleted.
+            name: the group, which need not exist. Its settings expire after
+                ``group_retention_ms`` without the group; those of a queue are deleted with it.
             settings: ``session_timeout_ms``, ``heartbeat_interval_ms``,
                 ``assignment_interval_ms``, or a queue's, such as ``attempts_max``; None resets one.
 

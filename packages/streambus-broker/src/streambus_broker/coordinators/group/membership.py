@@ -60,6 +60,7 @@ if TYPE_CHECKING:
     from streambus_broker.coordinators.shard import Group
 
 KINDS = ("consumer", *SHARE_TYPES)
+_CACHED_PATTERNS_MAX = 2_000
 MEMBERS_MAX = 10_000
 TOPICS_MAX = 1_000
 NAME_CHARACTERS_MAX = 249
@@ -255,6 +256,8 @@ class TopicCatalog:
             found = [
                 name for name in self.topics if name[:2] != "__" and matches_pattern(wanted, name)
             ]
+            if len(self._matches) >= _CACHED_PATTERNS_MAX:
+                self._matches.clear()
             self._matches[wanted] = found
         return found
 

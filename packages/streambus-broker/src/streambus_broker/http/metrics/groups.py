@@ -28,7 +28,15 @@ def group_metrics(broker: BrokerView) -> Steps[list[Metric]]:
         f"{_PREFIX}lag_sum", "Total lag of the group in a topic.", None, topic
     )
     members = GaugeMetricFamily(f"{_PREFIX}members", "Members.", None, ["consumergroup"])
-    for group in broker.coordinators.groups():
+    groups, omitted_count = yield from broker.ends.reported_groups()
+    omitted = GaugeMetricFamily(
+        "streambus_groups_omitted",
+        "Empty groups beyond metrics_empty_group_offsets_max.",
+        labels=[],
+    )
+    if omitted_count:
+        omitted.add_metric([], omitted_count)
+    for group in groups:
         yield
         members.add_metric([group.name], len(group.members))
         sums: dict[str, tuple[int, int]] = {}
@@ -51,4 +59,4 @@ def group_metrics(broker: BrokerView) -> Steps[list[Metric]]:
             offset_sums.add_metric([group.name, name], offset_sum)
             if name not in unknown:  # a false zero would suppress the lag alert for two hours
                 lag_sums.add_metric([group.name, name], lag_sum)
-    return [offsets, lags, offset_sums, lag_sums, members]
+    return [offsets, lags, offset_sums, lag_sums, members, omitted]

@@ -256,6 +256,8 @@ class ClassicGroup:
             return
         if not member_id:
             if asks_twice and join_request.name is None:
+                if len(self._pending_ids) >= MEMBERS_MAX:
+                    del self._pending_ids[next(iter(self._pending_ids))]  # that client asks again
                 self._pending_ids[new_id] = now_s + join_request.session_s
                 respond(JoinResult(Code.MEMBER_ID_REQUIRED, new_id))
                 return

@@ -395,7 +395,8 @@ class KafkaGroups:
         catalogue = self.coordinators.catalogue()
         known = self._patterns.get(pattern)
         if known is None or known[0] is not catalogue:
-            if len(self._patterns) >= _PATTERNS_MAX:
+            oldest = next(iter(self._patterns.values()), None)  # each entry keeps its catalogue
+            if len(self._patterns) >= _PATTERNS_MAX or (oldest and oldest[0] is not catalogue):
                 self._patterns.clear()
             matches = Pattern(pattern).matches
             found = [name for name in catalogue.topics if matches(map_topic_name(name))]
