@@ -18,6 +18,7 @@
 #define DAMAGED  7 /* a repaired log leaves the in-sync set, and is copied again */
 #define STAMP    8 /* a broker notes a stamp when it truncates an epoch that the leader lacks */
 #define RESTAMP  9 /* a broker notes a stamp when it starts */
+#define SUCCESSOR 10 /* a live leader hands over only to a proven member */
 #ifndef WITHOUT
 #define WITHOUT 0
 #endif
@@ -112,6 +113,9 @@ inline register_unclean(i) {
     :: d_step { HAS(live, i) -> live = live & ~BIT(i); depose(i) } \
     :: d_step { !HAS(live, i) -> live = live | BIT(i) } \
     :: d_step { register_unclean(i) } \
+    /* A live leader hands over: too few followers reach it, or its disk is slow. */ \
+    :: d_step { FOLLOWS(i) && epoch < EPOCHS && HAS(in_sync, i) \
+        && (!ON(SUCCESSOR) || HAS(PROVEN, i)) -> elect(i) } \
     /* The controller elects a proven member, or compares logs. */ \
     :: d_step { VACANT && HAS(live, i) && (HAS(PROVEN, i) || in_sync == BIT(i)) -> elect(i) } \
     :: d_step { VACANT && HAS(ANSWERING, i) && ENOUGH \

@@ -258,8 +258,9 @@ def test_leader_steps_down_while_its_disk_hangs() -> None:
             assert state.brokers[number].read_only
             host.sync_delay_s = 0.0
             await cluster.until(lambda: not state.brokers[number].read_only, "it answers")
+            # The delayed syncs end after 15 s, and the disk must then stay fast for another 15 s.
             await cluster.until(
-                lambda: state.topics[TOPIC].partitions[led].leader == number, "it leads again"
+                lambda: state.topics[TOPIC].partitions[led].leader == number, "it leads again", 35
             )
             await producer.send(TOPIC, b"after", partition=led)
             assert host.starts == 1

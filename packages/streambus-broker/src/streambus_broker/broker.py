@@ -23,6 +23,7 @@ from streambus_broker.config.advertised import check_advertised, is_certified, r
 from streambus_broker.config.listeners import DEFAULT, KAFKA
 from streambus_broker.controller.commands import DeleteTopic
 from streambus_broker.controller.settings_resolver import SettingsResolver
+from streambus_broker.controller.slow_disks import CHECK_INTERVAL_S as DISKS_CHECK_S
 from streambus_broker.controller.state import ClusterState
 from streambus_broker.coordinators.end_offsets import LAG_REFRESH_INTERVAL_S, LagTracker
 from streambus_broker.coordinators.service import CHECK_INTERVAL_S as COORDINATE_S
@@ -437,6 +438,7 @@ class Broker(BrokerAliases):
             "watch_loop", lambda: self.lag.watch(lambda: node.server.bytes_in, self._sink.tick)
         )
         jobs.supervise("control", control.run)
+        jobs.every(DISKS_CHECK_S, "partial_failures", control.partial_failures.check)
         jobs.every(UNCLEAN_CHECK_S, "unclean_elections", UncleanElections(node, self.quorum).check)
         jobs.supervise("watch_office", self.registration.watch_leadership)
         jobs.every(CHECK_S, "in_sync_sets", in_sync.check)

@@ -42,6 +42,8 @@ class BrokerRecord(NamedTuple):
         kafka_port: The port for Kafka clients; 0 without a Kafka listener.
         listeners: Its listeners except ``kafka_listen``; empty if the other fields imply them.
         host_id: The machine that it shares with other brokers; None if it is a host of its own.
+        slow_disk: Whether its disk is much slower than the others (`slow_disks`). The broker then
+            leads, and is in an ISR, only where no other replica can take its place.
     """
 
     broker_id: int
@@ -63,11 +65,12 @@ class BrokerRecord(NamedTuple):
     kafka_port: int = 0
     listeners: tuple[AdvertisedListener, ...] = ()
     host_id: str | None = None
+    slow_disk: bool = False
 
     @property
     def can_lead(self) -> bool:
         """Whether the broker is eligible for leadership."""
-        return not (self.fenced or self.leaving or self.maintenance or self.read_only)
+        return self.is_isr_eligible and not (self.maintenance or self.slow_disk)
 
     @property
     def is_fallback_leader(self) -> bool:

@@ -195,6 +195,26 @@ class SetReadOnly:
     on: bool
 
 
+@_command(33, Feature.PARTIAL_FAILURES)
+class SetSlowDisk:
+    """The controller marks a broker's disk as much slower than the others, or as recovered."""
+
+    broker_id: int
+    epoch: int
+    on: bool
+
+
+@_command(34, Feature.PARTIAL_FAILURES)
+class HandOver:
+    """Change the leaders and in-sync sets that a partial network partition keeps from committing.
+
+    Attributes:
+        broken: Pairs of broker ids; the first broker cannot connect to the second.
+    """
+
+    broken: tuple[tuple[int, int], ...]
+
+
 @_command(6)
 class RemoveBroker:
     """Remove a broker that holds no replicas."""
@@ -819,6 +839,8 @@ Command = (
     | SetReplicationFactor
     | ElectLeaders
     | ElectByLogs
+    | SetSlowDisk
+    | HandOver
     | TakeProducerIds
     | SetVote
     | ReplaceBroker

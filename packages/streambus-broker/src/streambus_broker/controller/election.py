@@ -15,7 +15,7 @@ replicas). No acknowledged record is lost while fewer than min_insync_replicas r
 - A member leaves the set only if min_insync_replicas proven members remain. A failed member that
   cannot be removed blocks new commits, because its acknowledgement is still required.
 - A broker whose storage refuses writes leads only while no other replica can: consumers can still
-  read from it. A broker in maintenance mode also leads only as a last resort.
+  read from it. A broker in maintenance mode or with a slow disk also leads only as a last resort.
 - Every change raises the partition epoch; every change of leader raises the leader epoch.
 """
 

@@ -56,6 +56,7 @@ def register(state: ClusterState, index: int, command: c.RegisterBroker) -> Meta
         level_min=command.level_min,
         level_max=command.level_max,
         read_only=known is not None and known.read_only and not lost_disk,
+        slow_disk=known is not None and known.slow_disk and not lost_disk,
         kafka_host=command.kafka_host,
         kafka_port=command.kafka_port,
         listeners=command.listeners,
@@ -200,7 +201,21 @@ def set_maintenance(state: ClusterState, command: c.SetMaintenance) -> MetadataD
     Raises:
         RefusedError: There is no such broker.
     """
-    broker = state.broker(command.broker_id)._replace(maintenance=command.on)
+    return _reelect(state, state.broker(command.broker_id)._replace(maintenance=command.on))
+
+
+def set_slow_disk(state: ClusterState, command: c.SetSlowDisk) -> MetadataDelta:
+    """Mark a broker's disk as slow and move its leaderships where possible; or clear the mark.
+
+    Raises:
+        RefusedError: Its registration has ended.
+    """
+    known = state.registered_broker(command.broker_id, command.epoch)
+    return _reelect(state, known._replace(slow_disk=command.on))
+
+
+def _reelect(state: ClusterState, broker: BrokerRecord) -> MetadataDelta:
+    """Store a broker's record, and replace the leaders that are no longer eligible."""
     electable = state.electable(broker)
 
     def change(placed: PartitionRef) -> PartitionRecord:

@@ -17,6 +17,7 @@ from streambus_broker.controller.replication_growth import plan_factor_increases
 from streambus_broker.controller.votes import is_reachable, stale_members
 from streambus_broker.errors import BrokerError, RefusedError, UncertainError
 from streambus_broker.jobs import wait_and_clear
+from streambus_broker.liveness.partial_failures import PartialFailures
 from streambus_broker.liveness.upgrade_finalizer import UpgradeFinalizer
 from streambus_protocol import ErrorCode, KeepaliveRequest, KeepaliveResponse
 from streambus_raft.errors import RaftError
@@ -62,6 +63,7 @@ class ControllerService:
     Attributes:
         failure_detector: When each broker was last heard from, while this broker is the controller.
         leadership: When a majority last confirmed this broker as the controller.
+        partial_failures: Handles slow disks and broken routes between brokers.
         elections: The number of preferred leader elections that this broker has made as the
             controller.
     """
@@ -71,6 +73,7 @@ class ControllerService:
         self.elections = 0
         self.failure_detector = FailureDetector(timeout_s, min(_SUSPECT_S, timeout_s / 4))
         self.leadership = ControllerLease(timeout_s)
+        self.partial_failures = PartialFailures(node, quorum)
         self._upgrade_finalizer = UpgradeFinalizer(node, quorum.propose)
         self.keepalive_s = min(KEEPALIVE_S, timeout_s / 10)
         self._node = node
@@ -147,7 +150,11 @@ class ControllerService:
         # other leaders are elected as soon as it does.
         is_alive = self.failure_detector.record_keepalive(request.broker_id, now_s)
         grant_s = self.leadership.grant_duration_s(now_s) if is_alive else 0.0
-        return KeepaliveResponse(0, None, int(grant_s * 1000), self._common_time_ms())
+        if self.partial_failures.has_missed_handover(request.broker_id, request.applied):
+            grant_s = 0.0
+        self.partial_failures.record(request.broker_id, request.sync_ms, request.unreachable)
+        wants_sync = self.partial_failures.wants_syncs
+        return KeepaliveResponse(0, None, int(grant_s * 1000), self._common_time_ms(), wants_sync)
 
     def _common_time_ms(self) -> int:
         """Return the median wall-clock time of all brokers, as seen by the controller."""
@@ -317,7 +324,8 @@ class ControllerService:
                 self._node.cluster_logger.info("control", event, partitions=len(command.moves))
 
     async def _elect_preferred_leaders(self) -> None:
-        """Move leadership back to the preferred leaders that are in sync again."""
+        """Move leadership back to the preferred leaders that are in sync and reachable again."""
+        broken = self.partial_failures.broken_routes()
         eligible = self._node.state.eligible_brokers
         due = tuple(
             (topic.name, number)
@@ -326,6 +334,7 @@ class ControllerService:
             if record.leader != record.replicas[0]
             and record.replicas[0] in eligible
             and record.replicas[0] in record.proven
+            and not any((each, record.replicas[0]) in broken for each in record.in_sync)
         )
         if due:
             try:

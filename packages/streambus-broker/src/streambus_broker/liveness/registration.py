@@ -349,8 +349,9 @@ class Registration:
             await self._check_if_isolated()
             return
         request = KeepaliveRequest(
-            me.broker_id, me.epoch, me.incarnation, node.state.index, node.local_time_ms()
-        )
+            me.broker_id, me.epoch, me.incarnation, node.state.index, node.local_time_ms(),
+            *self._control.partial_failures.own_report(),
+        )  # fmt: skip
         requested_s = node.steady_s()
         try:
             response = await link.request(request, KeepaliveResponse, REQUEST_TIMEOUT_S)
@@ -359,6 +360,8 @@ class Registration:
             # died silently. Reconnect.
             link.close()
             return
+        if response.wants_sync:
+            self._control.partial_failures.time_a_sync()
         if not response.error and node.registration is me:
             node.common_time.set_median(response.time_ms, node.steady_s())
             has_lease = response.lease_ms >= 0  # an older controller sends no lease duration

@@ -73,7 +73,13 @@ class DurabilityQueue:
         elapsed_s = self._loop.time() - self._requested_s
         if self._idle:
             return self._took_s if elapsed_s < _RECENT_S else 0.0
+        if self._outcomes or self.next_sync is not None:
+            return self._took_s  # the wait is for the event loop, not for the disk
         return max(elapsed_s, self._took_s)
+
+    def idle_s(self) -> float:
+        """Seconds since the last sync ended; 0 while a caller waits for a sync."""
+        return self._loop.time() - self._requested_s - self._took_s if self._idle else 0.0
 
     def when_durable(self, sequence: int, callback: Callable[[Exception | None], Any]) -> None:
         """Call ``callback(error)`` on the loop once everything up to ``sequence`` is durable.
@@ -129,6 +135,7 @@ class DurabilityQueue:
             self._loop.call_soon(self.advance)
 
     def _from_sync_thread(self, error: StorageError | None) -> None:
+        self._took_s = self._loop.time() - self._requested_s
         self._outcomes.append(error)
         try:
             self._loop.call_soon_threadsafe(self.advance)
@@ -138,7 +145,6 @@ class DurabilityQueue:
     def _on_synced(self, error: Exception | None) -> None:
         self.sync_ns_last = perf_counter_ns() - self._requested_ns
         self.sync_ns_total += self.sync_ns_last
-        self._took_s = self._loop.time() - self._requested_s
         self.syncs += 1
         # The sync also covers the writes between its request and its start.
         waiting, covered = self._waiting, self._tree.durable_sequence

@@ -80,6 +80,11 @@ class Fetcher:
         self._has_partitions = asyncio.Event()
         self._problem = ""
 
+    @property
+    def is_connected(self) -> bool:
+        """Whether there is a connection to the leader."""
+        return self._link is not None
+
     def follow(self, replica: Replica) -> None:
         """Start replicating a partition from its log end; a repaired log is treated as empty."""
         if replica.partition_id in self._node.repaired.ids:
@@ -457,6 +462,10 @@ class Fetchers:
     def fetched_bytes(self) -> int:
         """Bytes of batches fetched since the start, by the running fetchers."""
         return sum(fetcher.fetched_bytes for fetcher in self._fetchers.values())
+
+    def is_connected(self, leader: int) -> bool:
+        """Return whether a replication connection to a leader is open."""
+        return leader in self._fetchers and self._fetchers[leader].is_connected
 
     def has_leader_contact(self, replica: Replica) -> bool:
         """Whether the leader has accepted a replica's position, and has responded recently."""

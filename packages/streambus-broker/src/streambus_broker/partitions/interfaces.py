@@ -106,6 +106,9 @@ class FollowerSide(Protocol):
     def fetched_bytes(self) -> int:
         """Bytes fetched from all leaders."""
 
+    def is_connected(self, leader: int) -> bool:
+        """Return whether a replication connection to a leader is open."""
+
     def has_leader_contact(self, replica: Replica) -> bool:
         """Return whether a replica has recently heard from its leader."""
 

@@ -87,14 +87,20 @@ class IsrUpdater:
             return []
         brokers = self._node.state.brokers
         alive = {each.broker_id for each in brokers.values() if each.is_isr_eligible}
+        slow = {each.broker_id for each in brokers.values() if each.slow_disk}
         due = []
         for replica, leader_state in led:
+            leader_state.record_time(now_s)
             if replica.partition_id in self._in_flight:
                 continue
-            proposed = _feasible_isr(leader_state, leader_state.desired_isr(now_s, alive), alive)
+            record = replica.record
+            # A reassignment completes only when its target replicas are in sync.
+            is_moving = record.adding or record.removing
+            avoided = slow.intersection(record.removing) if is_moving else slow
+            wanted = leader_state.desired_isr(now_s, alive, avoided)
+            proposed = _feasible_isr(leader_state, wanted, alive)
             if proposed is None:
                 continue
-            record = replica.record
             unproven = _unproven(leader_state, alive)
             members = tuple(
                 (each, _NOT_CAUGHT_UP if each in unproven else brokers[each].epoch)

@@ -196,6 +196,16 @@ class LeaderReplication:
         progress.update_caught_up_time(self.log_end, now_s)
         return self._advance_high_watermark()
 
+    def record_time(self, now_s: float) -> None:
+        """Record that the followers at the log end are still caught up.
+
+        Followers do not report idle partitions. Without this, the idle time would count as lag at
+        the next append.
+        """
+        for progress in self.followers.values():
+            if progress.durable >= self.log_end:
+                progress.caught_up_s = now_s
+
     def record_follower_log_start(self, follower: int, log_start: int) -> None:
         """Record that a follower has durably deleted the records before ``log_start``."""
         progress = self.followers.get(follower)
@@ -257,7 +267,9 @@ class LeaderReplication:
             self.high_watermark = lowest
         return self.high_watermark
 
-    def desired_isr(self, now_s: float, alive: Collection[int]) -> tuple[int, ...] | None:
+    def desired_isr(
+        self, now_s: float, alive: Collection[int], slow: Collection[int] = ()
+    ) -> tuple[int, ...] | None:
         """The ISR to request; None if no change is needed, or a request is in flight.
 
         Args:
@@ -265,6 +277,7 @@ class LeaderReplication:
             alive: Registered brokers. A dead broker that was kept in the ISR to satisfy
                 min_insync_replicas blocks every commit, so it is removed as soon as another replica
                 can replace it.
+            slow: Brokers with slow disks. They are members only while the others are too few.
         """
         if self._pending_isr is not None:
             return None
@@ -279,6 +292,10 @@ class LeaderReplication:
                 keep = progress.durable >= max(self.high_watermark, self.epoch_start)
             if keep:
                 wanted.add(replica)
+        if slow and self.broker_id not in slow:
+            fast = wanted.difference(slow)
+            if len(fast.intersection(alive) - self.still_unproven()) >= self.min_in_sync:
+                wanted = fast
         is_unchanged = wanted == self.in_sync and self.still_unproven() == self.unproven
         return None if is_unchanged else tuple(sorted(wanted))
 

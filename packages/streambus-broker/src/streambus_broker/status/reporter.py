@@ -124,7 +124,10 @@ class StatusReporter:
             yield "disk_full", str(refusal or node.storage.error)
         elif refusal is not None:
             yield "directory_vanished", str(refusal)
-        if (sync_s := node.durability.recent_sync_s()) >= _SLOW_SYNC_S:
+        sync_s = node.durability.recent_sync_s()
+        if node.registration is not None and node.registration.slow_disk:
+            yield "slow_disk", f"writes bypass it where possible; its last sync took {sync_s:.2f} s"
+        elif sync_s >= _SLOW_SYNC_S:
             yield "slow_disk", f"a sync of records took {sync_s:.1f} s"
         elif self._quorum.slow_sync:
             yield "slow_disk", self._quorum.slow_sync

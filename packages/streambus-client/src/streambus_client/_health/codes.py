@@ -209,7 +209,8 @@ KINDS = {
     ),
     "slow_disk": Kind(
         "{brokers} has a slow disk: {detail}",
-        "Take other load off the disk, or move to a faster one.",
+        "Take other load off the disk, or move to a faster one. If writes stay slow and no other"
+        " broker is affected, stop the broker.",
         is_warning=True,
     ),
     "defaults_conflict": Kind(

@@ -356,6 +356,8 @@ class KeepaliveRequest(NamedTuple):
     """A broker's keepalive to the controller.
 
     ``time_ms``: the broker's time, in milliseconds since 1970; -1 if not reported.
+    ``sync_ms``: the duration of its current or latest disk sync; 0 without a recent sync.
+    ``unreachable``: the brokers that it cannot connect to.
     """
 
     broker_id: Int32
@@ -363,6 +365,8 @@ class KeepaliveRequest(NamedTuple):
     incarnation: bytes
     applied: Int64
     time_ms: Annotated[Int64, Since(2)] = -1
+    sync_ms: Annotated[Int32, Since(3)] = 0
+    unreachable: Annotated[tuple[Int32, ...], Since(3)] = ()
 
 
 class KeepaliveResponse(NamedTuple):
@@ -370,13 +374,14 @@ class KeepaliveResponse(NamedTuple):
 
     ``lease_ms``: for how long after it sent the request the broker may act as a leader. The value
     -1 means that the broker uses its maximum lease duration. ``time_ms``: the time according to a
-    majority of brokers; -1 if that is not known.
+    majority of brokers; -1 if that is not known. ``wants_sync``: an idle broker should time a sync.
     """
 
     error: UInt16
     detail: str | None
     lease_ms: Annotated[Int32, Since(1)] = -1
     time_ms: Annotated[Int64, Since(2)] = -1
+    wants_sync: Annotated[bool, Since(3)] = False
 
 
 class RaftMessagesRequest(NamedTuple):

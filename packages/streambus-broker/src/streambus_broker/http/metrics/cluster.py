@@ -52,6 +52,11 @@ def cluster_metrics(broker: BrokerView) -> Iterator[Metric]:
         "connected_to_broker", "1 if this broker's connection to another one works.", "broker",
         others, tuple(others),
     )  # fmt: skip
+    slow = Counter({str(e.broker_id): int(e.slow_disk) for e in node.state.brokers.values()})
+    yield _labelled(
+        "slow_disk", "1 while writes bypass a broker because its disk is slow.", "broker",
+        slow, tuple(slow),
+    )  # fmt: skip
     problems = Counter(each.problem for each in partition_problems(node.state))
     yield _labelled(
         "troubled_partitions",
