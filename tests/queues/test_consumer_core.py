@@ -116,7 +116,6 @@ def test_only_silence_ends_a_connection(cause):
 
 def test_fetches_shrink_so_that_locks_outlast_their_transfer():
     leader = Member().leader
-    leader.resize_fetches(4_000_000, took_s=40, limit_s=4)
-    assert leader.fetch_bytes_max == 400_000
-    leader.resize_fetches(400_000, took_s=0.1, limit_s=4)
-    assert leader.fetch_bytes_max == 800_000
+    for count, took_s, expected in ((400, 40, 40), (3, 0.1, 40), (40, 0.1, 80), (1, 99, 1)):
+        leader.resize_fetches(count, took_s, limit_s=4)
+        assert leader.fetch_records_max == expected

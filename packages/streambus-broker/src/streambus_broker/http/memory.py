@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 from starlette.requests import ClientDisconnect
 
 from streambus_broker.errors import RefusedError
+from streambus_broker.network.connection import restarts_timeout
 from streambus_broker.network.memory import Account
 from streambus_protocol import ErrorCode
 
@@ -46,12 +47,13 @@ class RequestMemory:
 
         Raises:
             RefusedError: The budget is used up.
-            TimeoutError: The body did not arrive within ``frame_timeout_ms``.
+            TimeoutError: The body has stalled for ``frame_timeout_ms``.
             ClientDisconnect: The client has left.
         """
         chunks: list[bytes] = []
+        timeout_s = self._node.config.frame_timeout_ms / 1000
         try:
-            async with asyncio.timeout(self._node.config.frame_timeout_ms / 1000):
+            async with asyncio.timeout(timeout_s) as timeout:
                 while (message := await self._receive())["type"] != "http.disconnect":
                     chunks.append(message.get("body", b""))
                     if (size_bytes := self._body_bytes + len(chunks[-1])) > bytes_max:
@@ -59,6 +61,8 @@ class RequestMemory:
                     self.charge_body(size_bytes)
                     if not message.get("more_body"):
                         return b"".join(chunks)
+                    if restarts_timeout(size_bytes, len(chunks[-1])):
+                        timeout.reschedule(self._node.loop.time() + timeout_s)
             raise ClientDisconnect
         finally:
             chunks.clear()  # a traceback would keep them

@@ -95,6 +95,7 @@ class _Socket:
     """The socket of a transport or server: it reports addresses and accepts options."""
 
     family = socket.AF_INET
+    unacknowledged_bytes = 0  # the bytes that wait at a bottleneck
 
     def __init__(self, address: tuple[str, int], peer: tuple[str, int] | None = None) -> None:
         self._address = address
@@ -271,13 +272,19 @@ class SimulatedTransport(asyncio.Transport):
     def _send(self, piece: bytes | None) -> None:
         """Send a chunk of data, through the route's bottleneck if it has one."""
         if (bottleneck := self._network.bottlenecks.get(self._route)) and not self.silent:
-            bottleneck.send(self._propagate, piece)
+            self.get_extra_info("socket").unacknowledged_bytes += len(piece or b"")
+            bottleneck.send(self._leave_bottleneck, piece)
         else:
             self._propagate(piece)
 
+    def _leave_bottleneck(self, piece: bytes | None) -> None:
+        if not self.silent:
+            self.get_extra_info("socket").unacknowledged_bytes -= len(piece or b"")
+        self._propagate(piece)
+
     def _discard_unsent(self) -> None:
         if bottleneck := self._network.bottlenecks.get(self._route):
-            bottleneck.discard(self._propagate)
+            bottleneck.discard(self._leave_bottleneck)
 
     def _propagate(self, piece: bytes | None) -> None:
         """Schedule the arrival of a chunk of data, after all earlier chunks."""

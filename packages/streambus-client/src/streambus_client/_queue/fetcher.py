@@ -43,7 +43,7 @@ if TYPE_CHECKING:
 
 _WAIT_S = 0.5
 _ROUND_TRIP_S_MAX = 0.6  # a satellite link
-_FETCH_RECORDS_MAX = 100_000
+_FETCH_BYTES_MAX = 4 * 1024 * 1024
 _TEMPORARY_CODES = STALE_METADATA_CODES | {
     ErrorCode.UNKNOWN_GROUP, ErrorCode.STORAGE_FAILED, ErrorCode.STORAGE_FULL, ErrorCode.INTERNAL,
 }  # fmt: skip
@@ -165,7 +165,7 @@ class QueueFetcher:
                 self.leaders[address] = Leader(address, self._membership.member_id, failures)
         usable = [each for each in self.leaders.values() if each.address in self.routes]
         backlogs = [each for each in usable if each.has_backlog and len(usable) > 1]
-        share = min(math.ceil(wanted / max(len(backlogs), 1)), _FETCH_RECORDS_MAX)
+        share = math.ceil(wanted / max(len(backlogs), 1))
         for fetch in filter(None, (each.fetch for each in backlogs)):
             assert isinstance(fetch.request, QueueFetchRequest)
             is_on_time = now < fetch.sent_at + HOLD_S + self.round_trip_s()
@@ -191,9 +191,10 @@ class QueueFetcher:
             self._ledger.flush(now, is_forced=False)  # free the locks first
             if len(self.routes) == 1:
                 self._allow_suspects(leader)
+            count = min(count, leader.fetch_records_max)
             request = QueueFetchRequest(
                 self._membership.group, leader.member_id, tuple(partitions), count,
-                leader.fetch_bytes_max, int(wait_s * 1000), leader is self._suspects_from,
+                _FETCH_BYTES_MAX, int(wait_s * 1000), leader is self._suspects_from,
             )  # fmt: skip
             leader.fetch = leader.send(request, now)
         return bool(partitions)
@@ -233,9 +234,10 @@ class QueueFetcher:
     def _on_fetched(self, fetch: Exchange, response: QueueFetchResponse, now: float) -> None:
         assert isinstance(fetch.request, QueueFetchRequest)
         self._ledger.lock_s, self.attempts_max = response.lock_ms / 1000, response.attempts_max
-        if size_bytes := sum(len(part.batches) for part in response.partitions):
+        ranges = (each for part in response.partitions for each in part.acquired)
+        if count := sum(each.stop - each.start for each in ranges):
             took_s = now - fetch.sent_at - fetch.request.wait_max_ms / 1000
-            fetch.leader.resize_fetches(size_bytes, took_s, self._ledger.lock_s / 8)
+            fetch.leader.resize_fetches(count, took_s, self._ledger.lock_s / 8)
         if response.has_suspects:
             self._allow_suspects(fetch.leader)
         elif fetch.leader is self._suspects_from:

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from streambus_client.errors import ClientError
     from streambus_protocol import AcquiredPartition, QueueAcknowledgeRequest, QueueFetchRequest
 
-_FETCH_BYTES_MIN, _FETCH_BYTES_MAX = 16 * 1024, 4 * 1024 * 1024
+_FETCH_RECORDS_MAX = 100_000
 _ROUND_TRIP_SAMPLES = 16
 
 Outcome = tuple[int, int, str | None]
@@ -70,7 +70,7 @@ class Leader:
         reads: `Transfer.reads` of the connection, which the I/O layer keeps current.
         silence: The timeout of the requests in flight.
         round_trips_s: The latest response times, without those of long polls.
-        fetch_bytes_max: The size limit of the next fetch.
+        fetch_records_max: The most records in the next fetch; a byte limit would not cut a batch.
     """
 
     address: Address
@@ -87,7 +87,7 @@ class Leader:
     reads: int = 0
     silence: SilenceTimer | None = None
     round_trips_s: deque[float] = field(default_factory=lambda: deque(maxlen=_ROUND_TRIP_SAMPLES))
-    fetch_bytes_max: int = _FETCH_BYTES_MAX
+    fetch_records_max: int = _FETCH_RECORDS_MAX
 
     def send(
         self,
@@ -121,10 +121,14 @@ class Leader:
         if exchange is self.fetch:
             self.fetch, self.has_backlog = None, False
 
-    def resize_fetches(self, size_bytes: int, took_s: float, limit_s: float) -> None:
+    def resize_fetches(self, count: int, took_s: float, limit_s: float) -> None:
         """Keep a response's transfer below ``limit_s``: its locks age on the way."""
-        wanted = size_bytes * limit_s / took_s if took_s > limit_s / 2 else 2 * self.fetch_bytes_max
-        self.fetch_bytes_max = int(min(max(wanted, _FETCH_BYTES_MIN), _FETCH_BYTES_MAX))
+        transfer_s = took_s - min(min(self.round_trips_s, default=0.0), limit_s)
+        if transfer_s > limit_s / 2:
+            wanted = math.ceil(count * limit_s / transfer_s)
+        else:
+            wanted = max(2 * count, self.fetch_records_max)
+        self.fetch_records_max = min(wanted, _FETCH_RECORDS_MAX)
 
     def waiting_since(self) -> float:
         """The send time of the oldest request without a response; infinite without one."""
