@@ -22,10 +22,12 @@ from streambus_protocol.kafka.messages.sasl_handshake import SaslHandshakeReques
 from streambus_protocol.sasl import PLAIN, write_plain
 from tests.broker.raw import RawClient
 from tests.broker.secured import Certificates
+from tests.cluster.conftest import Cluster
 from tests.support import classic_groups
 from tests.support.kafka_client import KafkaClient
 from tests.support.ports import free_ports
 from tests.support.waiting import wait_until
+from tests.upgrades.releases import two_releases
 
 PASSWORD = "only-for-this-test"
 
@@ -144,6 +146,22 @@ def test_a_broker_without_a_quorum_never_lists_no_brokers():
                     return True
 
             wait_until(is_answered)
+
+
+@pytest.mark.parametrize("level", [6, 7])
+def test_a_broker_that_does_not_share_is_listed_with_its_separate_port(tmp_path, level):
+    cluster = Cluster(tmp_path, free_ports(2))
+    separate = cluster.config(2, kafka_listen="127.0.0.1:0", kafka_shared_port=False)
+    with ExitStack() as held:
+        held.callback(cluster.stop_all)
+        with two_releases(level):
+            first = cluster.start(1)
+            cluster.start(2)
+            cluster.wait_ready()
+        cluster.stop(2)
+        expected = {first.address, cluster.start(2, separate).kafka_address}
+        with KafkaClient(first.address) as client:
+            wait_until(lambda: set(addresses(client)) == expected)
 
 
 def test_a_secured_port_requires_tls_a_login_and_permissions(tmp_path):

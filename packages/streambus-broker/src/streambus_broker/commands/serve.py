@@ -173,6 +173,14 @@ def _parser() -> FlagParser:
         flag = f"--{key.replace('_', '-')}"
         if kind is bool:
             parser.options.add_argument(flag, action="store_const", const=True, help=spec.help)
+            if default:
+                parser.options.add_argument(
+                    f"--no{flag[1:]}",
+                    dest=key,
+                    action="store_const",
+                    const=False,
+                    help=f"turn off {flag}, which is on by default",
+                )
             continue
         text = format_setting(default)
         shown = f"{spec.help} [{text}]" if text else spec.help
