@@ -7,7 +7,8 @@ from pathlib import Path
 import streambus_broker
 
 STATE = {
-    "advertised", "closing", "compaction_removed_bytes", "kafka_advertised", "listeners", "leads_until_s",
+    "advertised", "closing", "compaction_removed_bytes", "kafka_advertised",
+    "listeners", "leads_until_s",
     "may_have_strays", "retention_deleted_bytes", "rewind_failed",
 }  # fmt: skip
 
