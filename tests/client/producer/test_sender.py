@@ -295,6 +295,7 @@ def test_empty_cluster_id_during_bootstrap_is_ignored() -> None:
 def test_request_is_full_at_four_mebibytes() -> None:
     core = make(Clock())
     learn(core, [1] * 6)
+    core.sender.windows[1].on_response(1 << 20, 0, 0.001)
     for partition in range(6):
         core.append(TopicPartition("t", partition), None, bytes(1 << 20), None, 5, 1 << 20)
     call = core.sender.take(1, 0.0)

@@ -1,7 +1,7 @@
 """The background tasks that send submitted records.
 
-Each leader that has batches gets a sender task. A maintenance task refreshes metadata and expires
-overdue batches.
+Each leader that has batches gets a task that sends requests, and one that reports their results. A
+maintenance task refreshes metadata and expires overdue batches.
 
 The tasks run the same loops as the blocking producer's threads. They only perform I/O;
 ``_producer.sender`` decides what to send and when.
@@ -10,6 +10,7 @@ The tasks run the same loops as the blocking producer's threads. They only perfo
 from __future__ import annotations
 
 import logging
+import math
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -17,22 +18,21 @@ import anyio
 
 from streambus_client._aio._futures import wait_for_all
 from streambus_client._aio._pool import AsyncConnectionPool
+from streambus_client._aio._produce_exchange import AsyncProduceExchange
 from streambus_client._aio._signal import Signal
 from streambus_client._callbacks import run_callbacks
-from streambus_client._network.operations import Call, refresh_metadata
+from streambus_client._network.operations import refresh_metadata
 from streambus_client._producer.encoding import encode_pending
 from streambus_client._producer.wakeups import MAINTENANCE, LoopId
-from streambus_client.errors import ClientError, ConnectionLostError
+from streambus_client.errors import ClientError
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
     from streambus_client._aio._driver import AsyncRunner
-    from streambus_client._network.operations import LeaderCheck
     from streambus_client._producer.core import ProducerCore
-    from streambus_client._producer.sender import Callbacks, CallResult, ProduceCall
+    from streambus_client._producer.sender import Callbacks, ProduceCall
     from streambus_client._producer.transactions import TransactionCore
-    from streambus_protocol import ProduceResponse
 
 _ERROR_BACKOFF_S = 0.5
 _log = logging.getLogger("streambus_client")
@@ -52,7 +52,9 @@ class AsyncBackgroundSender:
     def __init__(self, core: ProducerCore, runner: AsyncRunner) -> None:
         self._core = core
         self._pool = AsyncConnectionPool(core.session, runner.tasks)  # only for batches
+        self._runner = runner
         self._run_operation = runner.run
+        self._exchanges: dict[int, AsyncProduceExchange] = {}
         self._tasks = runner.tasks
         self._wakeups = core.sender.wakeups
         self.batch_completed = Signal()
@@ -92,18 +94,11 @@ class AsyncBackgroundSender:
         await self._pool.close()
 
     async def _run_loop(self, loop: LoopId, step: Callable[[Signal], Awaitable[None]]) -> None:
-        """Repeat a step until the client closes; if a step fails, fail all pending futures."""
+        """Run a loop that the sender wakes when it has work."""
         work = Signal()
         try:
             self._wakeups.attach(loop, work.notify)
-            while True:
-                try:
-                    await step(work)
-                except Exception as error:  # noqa: BLE001 - an internal error must not be silent
-                    _log.exception("the producer's background sender failed")
-                    failed = ClientError(f"the background sender failed: {error!r}")
-                    self._notify_completed(self._core.abandon(failed))
-                    await anyio.sleep(_ERROR_BACKOFF_S)
+            await self._repeat(partial(step, work))
         except Exception:
             raise  # raised by a signal handler; the task is restarted
         except BaseException:
@@ -111,6 +106,20 @@ class AsyncBackgroundSender:
             raise
         finally:
             self._wakeups.detach(loop)
+
+    async def _repeat(self, step: Callable[[], Awaitable[None]]) -> None:
+        """Repeat a step until the client closes; if a step fails, fail all pending futures."""
+        while True:
+            try:
+                await step()
+            except Exception as error:  # noqa: BLE001 - an internal error must not be silent
+                _log.exception("the producer's background sender failed")
+                failed = ClientError(f"the background sender failed: {error!r}")
+                for exchange in self._exchanges.values():
+                    for call in exchange.pipeline.calls:
+                        exchange.end(call, failed)
+                self._notify_completed(self._core.abandon(failed))
+                await anyio.sleep(_ERROR_BACKOFF_S)
 
     def _log_losses(self) -> None:
         """Log unacknowledged records when the client or its event loop shuts down."""
@@ -132,7 +141,7 @@ class AsyncBackgroundSender:
         self._topics_to_refresh.clear()
         needs_sequencer = sender.needs_sequencer(now)
         for node in sender.ready_nodes(now):
-            self._tasks.ensure_running(node, self._run_loop, node, partial(self._send_step, node))
+            self._start_sender(node)
         if callbacks is not None:
             self._notify_completed(callbacks)
         if needs_sequencer:
@@ -167,27 +176,32 @@ class AsyncBackgroundSender:
         self._wakeups.wake_all()
         self._notify_completed(callbacks)
 
-    async def _send_step(self, node: int, work: Signal) -> None:
-        """Send the next produce request to one leader, or wait until a batch is ready."""
-        sender = self._core.sender
-        now = self._core.session.clock()
-        call = sender.take(node, now)
-        if call is None:
-            await work.wait(sender.pause_s(now, node))
-        else:
-            await self._deliver(call)
+    def _start_sender(self, node: int) -> None:
+        if node not in self._exchanges:
+            self._exchanges[node] = AsyncProduceExchange(self._core, self._runner, self._pool, node)
+        exchange = self._exchanges[node]
+        self._tasks.ensure_running(exchange, self._repeat, partial(self._report_step, exchange))
+        self._tasks.ensure_running(node, self._run_loop, node, partial(self._send_step, exchange))
 
-    async def _deliver(self, call: ProduceCall) -> None:
-        core = self._core
-        result: CallResult = None
-        if self._encode(call):
-            try:
-                result = await self._exchange(call)
-            except ClientError as error:
-                result = error
-            except Exception as error:  # noqa: BLE001 - a bug fails only these batches
-                result = ClientError(f"the background sender failed: {error!r}")
-        self._notify_completed(core.sender.complete_call(call, result, core.session.clock()))
+    async def _send_step(self, exchange: AsyncProduceExchange, work: Signal) -> None:
+        """Send the next produce request to one leader, or wait until one may be due."""
+        pipeline, now = exchange.pipeline, self._core.session.clock()
+        call = pipeline.take(now)
+        if call is None and pipeline.calls:
+            await work.wait(None if pipeline.poll_s == math.inf else pipeline.poll_s)
+        elif call is None:
+            await work.wait(self._core.sender.pause_s(now, pipeline.node_id))
+        elif self._encode(call):
+            await exchange.send(call)
+        else:
+            exchange.end(call, None)
+
+    async def _report_step(self, exchange: AsyncProduceExchange) -> None:
+        await exchange.wait_for_results()
+        try:
+            self._notify_completed(exchange.pipeline.report(self._core.session.clock()))
+        finally:
+            self._wakeups.wake(exchange.pipeline.node_id)
 
     def _encode(self, call: ProduceCall) -> bool:
         """Encode the call's batches, failing unencodable ones; return whether any is left."""
@@ -197,26 +211,6 @@ class AsyncBackgroundSender:
             except ClientError as error:
                 self._notify_completed(self._core.sender.fail_unencodable(call, batch, error))
         return bool(call.batches)
-
-    async def _exchange(self, call: ProduceCall) -> ProduceResponse | None:
-        core = self._core
-        session = core.session
-        address = session.cluster.brokers.get(call.node_id)
-        if address is None:
-            raise ConnectionLostError(f"broker {call.node_id}", "the broker left the cluster")
-        timeout_s = core.sender.response_timeout_s(call, session.clock())
-        connect_s = min(timeout_s, core.sender.connect_timeout_s(call))
-        leader_check = core.sender.leader_check(call)
-        request = call.request(core.options.acks, core.ack_timeout_ms)
-        response: ProduceResponse | None = await self._pool.call(
-            Call(address, request, timeout_s, core.options.acks != 0, connect_s),
-            None if leader_check is None else partial(self._should_abandon, leader_check),
-        )
-        return response
-
-    async def _should_abandon(self, leader_check: LeaderCheck) -> bool:
-        should_abandon: bool = await self._run_operation(leader_check())
-        return should_abandon
 
     def _notify_completed(self, callbacks: Callbacks) -> None:
         """Wake all waiters, then run the callbacks."""

@@ -53,6 +53,10 @@ class AsyncProducer(AsyncProducerShell):
     or a new leader is written once, in order. Otherwise a retry may create duplicates;
     ``retries_max=0`` prevents duplicates, at the price of failures that the caller must handle.
 
+    An idempotent producer that may retry has up to five batches of a partition in flight; others
+    have one. For a distant broker, a larger ``batch_bytes_max`` raises a partition's throughput.
+    If a batch fails with an unknown outcome, the batches that were sent behind it fail too.
+
     Args:
         brokers: bootstrap servers: ``"host:port,host:port"``, or a sequence of such strings.
         acks: when a send is acknowledged. 1: written by the leader, not yet synced to disk. "all":
@@ -69,8 +73,8 @@ class AsyncProducer(AsyncProducerShell):
         retries_max: attempts after the first; None: until the delivery deadline.
         idempotent: whether batches carry sequence numbers, so that retries neither duplicate nor
             reorder. Requires ``acks="all"``; None enables idempotence whenever ``acks`` is "all".
-        request_timeout_ms: the time limit for one request; also how long brokers may wait for
-            replicas.
+        request_timeout_ms: how long a request may make no progress; also how long brokers may wait
+            for replicas.
         connect_timeout_ms: the time limit for opening one connection.
         retry_backoff_ms: the initial retry delay, doubled after each failure.
         retry_backoff_ms_max: the maximum retry delay.

@@ -38,6 +38,7 @@ from streambus_client._clock import monotonic
 from streambus_client._network.operations import refresh_metadata
 from streambus_client._producer.encoding import encode_pending
 from streambus_client._producer.pacer import Pacer
+from streambus_client._producer.pipeline import as_client_error
 from streambus_client._producer.sender import is_acknowledged
 from streambus_client._producer.wakeups import MAINTENANCE, LoopId
 from streambus_client.errors import ClientClosedError, ClientError
@@ -47,11 +48,8 @@ if TYPE_CHECKING:
 
     from streambus_client._blocking._driver import Runner
     from streambus_client._producer.core import ProducerCore
-    from streambus_client._producer.sender import Callbacks, CallResult, ProduceCall
+    from streambus_client._producer.sender import Callbacks, ProduceCall
     from streambus_client._producer.transactions import TransactionCore
-
-    _Work = ProduceExchange | Callbacks | None
-    """The work that the I/O loop returns to a sender thread."""
 
 _JOIN_S = 2.0
 _ERROR_BACKOFF_S = 0.5
@@ -196,7 +194,9 @@ class BackgroundSender:
         try:
             if loop is not MAINTENANCE:
                 task = Task()
-                step = partial(self._send_step, loop, task)
+                step = partial(
+                    self._send_step, ProduceExchange(self._core, self._runner, loop), task
+                )
             self._run_loop(step, waiter)
         finally:
             with self._lock:
@@ -281,38 +281,51 @@ class BackgroundSender:
         self._wakeups.wake_all()
         self._notify_completed(callbacks)
 
-    def _send_step(self, node: int, task: Task, waiter: threading.Lock) -> bool:
-        """Send the next produce request to one leader, or wait until a batch is ready."""
-        sender, clock = self._core.sender, self._core.session.clock
+    def _send_step(self, exchange: ProduceExchange, task: Task, waiter: threading.Lock) -> bool:
+        """Advance the requests to one leader, or wait until a batch is ready."""
+        pipeline = exchange.pipeline
         with self._lock:
-            now = clock()
-            call = None if self._stopping else sender.take(node, now)
-            if call is None:
+            now = self._core.session.clock()
+            if not self._stopping:
+                exchange.take(now)
+            if not pipeline.calls:
                 waiter.acquire(False)
-                pause_s = sender.pause_s(now, node)
-        if call is None:
+                pause_s = self._core.sender.pause_s(now, pipeline.node_id)
+        if not pipeline.calls:
             return self._wait_idle(waiter, pause_s)
-        work: _Work = ProduceExchange(self._core, self._runner, call)
-        while work is not None:
-            if isinstance(work, list):
-                run_callbacks(work)
-            elif not self._complete(work, waiter):
-                break
-            work = task.run(self._delegated_steps(node))
+        self._advance(exchange)
+        if not pipeline.has_results:
+            return True
+        call, is_awaited = pipeline.calls[0], self.batch_completed.has_waiters
+        may_delegate = self._may_delegate(call)
+        self._report(exchange)
+        if may_delegate:
+            while callbacks := task.run(self._delegated_steps(exchange)):
+                run_callbacks(callbacks)
+        elif not (is_awaited or pipeline.calls):
+            self._throttle(waiter, len(call.batches))
         return True
 
-    def _complete(self, exchange: ProduceExchange, waiter: threading.Lock) -> bool:
-        """Finish an exchange and report it; return whether to delegate the next requests."""
+    def _advance(self, exchange: ProduceExchange) -> None:
+        """Send the request that was taken, or else wait for a response."""
+        call, exchange.unsent = exchange.unsent, None
+        calls = exchange.pipeline.calls
+        if call is None:
+            if not calls[0].has_ended:
+                if calls[-1].is_urgent and not exchange.is_writing:
+                    self._encode_ahead(calls[-1])
+                exchange.wait()
+            return
         try:
-            result = self._deliver(exchange)
-        except Exception as error:  # noqa: BLE001 - a bug fails only these batches
-            result = ClientError(f"the background sender failed: {error!r}")
-        is_awaited = self.batch_completed.has_waiters
-        may_delegate = self._may_delegate(exchange.call)
-        self._notify_completed(self._report(exchange.call, result))
-        if not (is_awaited or may_delegate):
-            self._throttle(waiter, len(exchange.call.batches))
-        return may_delegate
+            if self._encode(call):
+                exchange.send(call)
+            else:
+                call.end(None)
+        except Exception as error:
+            call.end(as_client_error(error))
+            raise
+        if len(calls) > 1:
+            exchange.receive(0.0)
 
     def _throttle(self, waiter: threading.Lock, batch_count: int) -> None:
         """Wait for the request rate limiter, unless a caller is waiting for the batches."""
@@ -342,57 +355,70 @@ class BackgroundSender:
             and self._core.options.delivery_timeout_s >= _DELEGATED_TIMEOUT_S_MIN
         )
 
-    def _delegated_steps(self, node: int) -> Steps[_Work]:
-        """Send requests from the I/O loop, until there is work for the sender thread."""
-        sender, lock = self._core.sender, self._lock
+    def _delegated_steps(self, exchange: ProduceExchange) -> Steps[Callbacks | None]:
+        """Advance requests in the I/O loop, until there is work for the sender thread."""
+        pipeline, lock = exchange.pipeline, self._lock
         is_late = yield None
-        while not (is_late or self._stopping or self._stop_requested):
-            if not lock.acquire(True, _LOCK_WAIT_S):
+        while not (is_late or self._stopping or self._stop_requested or exchange.is_writing):
+            # Reporting a failure may log, and log handlers are user code.
+            if not (all(map(is_acknowledged, pipeline.calls)) and lock.acquire(True, _LOCK_WAIT_S)):
                 break
             try:
                 now = monotonic()
-                call = sender.take(node, now)
-                pause_s = sender.pause_s(now, node) if call is None else None
+                if pipeline.has_results:
+                    callbacks = pipeline.report(now)
+                    self.batch_completed.notify()
+                    if callbacks:
+                        return callbacks
+                exchange.take(now)
+                sender = self._core.sender
+                pause_s = None if pipeline.calls else sender.pause_s(now, pipeline.node_id)
             finally:
                 lock.release()
-            if call is None:
+            if pipeline.calls:
+                is_late = yield from self._delegated_advance(exchange)
+            else:
                 is_late = yield None, math.inf if pause_s is None else now + pause_s
-            elif work := (yield from self._delegated_request(call)):
-                return work
-            elif self._core.options.acks == 0:  # no response has ended the round
-                is_late = yield None, now
         return None
 
-    def _delegated_request(self, call: ProduceCall) -> Steps[_Work]:
-        exchange = ProduceExchange(self._core, self._runner, call)
-        if self._may_delegate(call):
-            yield from exchange.advance()
-        if not exchange.is_done or (yield None):
-            return exchange
-        # Reporting a failure may log, and log handlers are user code.
-        if not (is_acknowledged(call, exchange.result) and self._lock.acquire(True, _LOCK_WAIT_S)):
-            return exchange
-        try:
-            callbacks = self._core.sender.complete_call(call, exchange.result, monotonic())
-        finally:
-            self._lock.release()
-        self.batch_completed.notify()
-        return callbacks
+    def _delegated_advance(self, exchange: ProduceExchange) -> Steps[bool]:
+        """As `_advance`, without blocking; return whether the sender thread must continue."""
+        pipeline = exchange.pipeline
+        if (call := exchange.unsent) is not None:
+            if not self._may_delegate(call):
+                return True
+            try:
+                for batch in call.batches:
+                    encode_pending(batch, self._core.options.codec)
+            except ClientError:
+                return True  # the sender thread encodes the batch again, and fails it
+            if (yield None) or not exchange.borrow_idle():
+                return True
+            exchange.unsent = None
+            exchange.send(call)
+        now = monotonic()
+        if exchange.connection is None:  # no response will end the round
+            return (yield None, now)
+        if exchange.is_writing or now >= pipeline.check_at:
+            return True
+        if (yield exchange.connection.socket, min(pipeline.check_at, now + pipeline.poll_s)):
+            return True
+        exchange.receive(0.0)
+        return (yield None)
 
-    def _deliver(self, exchange: ProduceExchange) -> CallResult:
-        """Finish an exchange, and return its response or error.
-
-        Return None if no batch could be encoded, or if no response is expected (``acks=0``).
-        """
-        try:
-            return exchange.finish() if self._encode(exchange.call) else None
-        except ClientError as error:
-            return error
-
-    def _report(self, call: ProduceCall, result: CallResult) -> Callbacks:
-        """Pass a produce request's response or error to the sender's state machine."""
+    def _report(self, exchange: ProduceExchange) -> None:
+        """Pass the results of requests to the sender's state machine."""
         with self._lock:
-            return self._core.sender.complete_call(call, result, self._core.session.clock())
+            callbacks = exchange.pipeline.report(self._core.session.clock())
+        self._notify_completed(callbacks)
+
+    def _encode_ahead(self, call: ProduceCall) -> None:
+        """Encode the next batch while the broker handles this request."""
+        with self._lock:
+            batch = self._core.sender.encode_ahead(call)
+        if batch is not None:
+            with contextlib.suppress(ClientError):  # reported when that batch is sent
+                encode_pending(batch, self._core.options.codec)
 
     def _encode(self, call: ProduceCall) -> bool:
         """Encode the call's batches, failing unencodable ones; return whether any is left."""
@@ -429,16 +455,26 @@ class _TransactionBackground(BackgroundSender):
         If an exception interrupts the request, the sender may never learn its outcome. This is safe
         because the exception aborts the transaction, which fails all pending batches.
         """
-        sender = self._core.sender
         with self._lock:
             self._core.accumulator.close_all()
-            now = monotonic()
-            nodes = sender.ready_nodes(now)
-            call = sender.take(nodes.pop(), now) if len(nodes) == 1 else None
-        if call is not None:
-            exchange = ProduceExchange(self._core, self._runner, call)
-            self._notify_completed(self._report(call, self._deliver(exchange)))
+            nodes = self._core.sender.ready_nodes(monotonic())
+        if len(nodes) == 1:
+            exchange = ProduceExchange(self._core, self._runner, nodes.pop())
+            try:
+                self._send_all(exchange)
+            finally:
+                exchange.close()
         return super().flush(timeout_s)
+
+    def _send_all(self, exchange: ProduceExchange) -> None:
+        while True:
+            with self._lock:
+                exchange.take(monotonic())
+            if not exchange.pipeline.calls:
+                return
+            self._advance(exchange)
+            if exchange.pipeline.has_results:
+                self._report(exchange)
 
     def finish(self, deadline: float) -> None:
         """Abort an open transaction: it would hold up readers until its timeout."""

@@ -37,6 +37,7 @@ from streambus_client._network.sockets import (
 from streambus_client.errors import (
     ConnectionLostError,
     ProtocolViolationError,
+    RecordTooLargeError,
     RequestTimedOutError,
 )
 from streambus_protocol import Transfer, unacknowledged_bytes
@@ -217,6 +218,10 @@ class BlockingConnection:
         try:
             correlation_id, frame = self.core.request(message, answered=answered)
             self._queued = frame if self._encrypt is None else self._encrypt(frame)
+        except RecordTooLargeError:
+            if not self.core.in_flight_count:  # earlier requests still get their responses
+                self.close()
+            raise
         except OSError as error:
             self._fail(error)
         except BaseException:
@@ -244,15 +249,6 @@ class BlockingConnection:
             self.close()
             raise
         return not self._queued
-
-    def poll_response(self, correlation_id: int, timeout_s: float) -> Response | None:
-        """Read once, waiting at most ``timeout_s``; return the response if it is complete."""
-        try:
-            responses = self.receive(timeout_s)
-            return self._match_response(responses, correlation_id) if responses else None
-        except BaseException:
-            self.close()
-            raise
 
     def finish(
         self,
@@ -320,17 +316,6 @@ class BlockingConnection:
             self.close()
             raise ConnectionLostError(self.name, "the broker closed it")
         return data
-
-    def read_response_rest(self, data: bytes, correlation_id: int, timeout_s: float) -> Response:
-        """Wait for the rest of a response whose first bytes, ``data``, were already read."""
-        try:
-            responses = self.core.receive(data)
-            if responses:
-                return self._match_response(responses, correlation_id)
-            return self._receive_until(correlation_id, monotonic() + timeout_s)
-        except BaseException:
-            self.close()
-            raise
 
     def send_bytes(self, frame: bytes) -> None:
         """Write all of ``frame``.
@@ -434,7 +419,7 @@ class BlockingConnection:
             # Round to milliseconds, so that most requests can reuse the socket's current timeout.
             wait_s = max(math.ceil((wait.check_at - monotonic()) * 1000), 0) / 1000
             if self._queued and not self.send_queued(blocking=False):
-                self._wait_writable(wait_s)
+                self.wait_writable(wait_s)
             elif responses := self.receive(wait_s):
                 return self._match_response(responses, correlation_id)
             now = monotonic()
@@ -449,10 +434,12 @@ class BlockingConnection:
                     )
                 wait.on_leader_check(monotonic())
 
-    def _wait_writable(self, timeout_s: float) -> None:
+    def wait_writable(self, timeout_s: float, *, or_readable: bool = False) -> None:
+        """Wait until `send_queued` can continue, or optionally until bytes have arrived."""
+        events = selectors.EVENT_WRITE | (selectors.EVENT_READ if or_readable else 0)
         with getattr(selectors, "PollSelector", selectors.SelectSelector)() as selector:
             try:
-                selector.register(self.socket, selectors.EVENT_WRITE)
+                selector.register(self.socket, events)
             except ValueError:  # another thread has closed the socket; the next write fails
                 return
             selector.select(timeout_s)

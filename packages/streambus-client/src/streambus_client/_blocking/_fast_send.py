@@ -14,6 +14,7 @@ from streambus_client._network.operations import (
     leader,
     leader_check_for,
     refresh_metadata,
+    response_timeout_s,
 )
 from streambus_client._producer.core import resolve_partition_count
 from streambus_client._producer.encoding import ProduceTemplate
@@ -69,6 +70,7 @@ class FastPaths:
         single_partition: The fast paths of topics with one partition, by topic name. These topics
             need no partitioner.
         expire_at: The monotonic time, in seconds, at which the fast paths' metadata expires.
+        first_wait_s: How long ``send`` waits for a response before it calls `finish`.
     """
 
     def __init__(self, runner: Runner, core: ProducerCore) -> None:
@@ -79,6 +81,9 @@ class FastPaths:
         self._fast_paths: dict[TopicPartition, FastPath] = {}
         self.single_partition: dict[str, FastPath] = {}
         self.expire_at = 0.0
+        repeatable = core.options.repeatable
+        self._timeout_s = response_timeout_s(self._session.options, 0, repeatable=repeatable)
+        self.first_wait_s = min(OVERDUE_S, self._timeout_s / 4)
 
     def clear(self) -> None:
         """Drop all fast paths; they are rebuilt on demand. Call under the client's lock."""
@@ -127,38 +132,44 @@ class FastPaths:
                 raise
             return None
 
-    def wait_for_overdue(
+    def finish(
         self,
         fast_path: FastPath,
         connection: BlockingConnection,
         correlation_id: int,
-        timeout_s: float,
+        data: bytes | None,
     ) -> Response:
-        """Wait for an overdue response, checking for a new leader if a retry is allowed.
-
-        The connection goes back to the pool.
+        """Complete a request that got no prompt acknowledgement, and release its connection.
 
         Args:
             fast_path: the fast path of the request.
             connection: the connection that carries the request.
             correlation_id: the request's correlation id.
-            timeout_s: how long the response may take in total, in seconds.
+            data: the first bytes of the response; None if `first_wait_s` has passed without any.
 
         Raises:
             ClientError: no response came.
         """
-        should_abandon, left_s = None, 0.0
-        options = self._core.options
+        connection.core.expect(correlation_id, ApiKey.PRODUCE)
+        if data is not None and (responses := connection.decode_responses(data)):
+            self.pool.release(connection)
+            return responses[0]
+        should_abandon, options = None, self._core.options
         if options.retries_max != 0:
-            repeatable = options.repeatable
-            leader_check = leader_check_for(
-                self._session, fast_path.address, (fast_path.where,), 0, repeatable=repeatable
+            where, repeatable = (fast_path.where,), options.repeatable
+            check = leader_check_for(
+                self._session, fast_path.address, where, 0, repeatable=repeatable
             )
-            should_abandon, left_s = (
-                partial(self._runner.run_leader_check, leader_check),
-                timeout_s - OVERDUE_S,
-            )
-        return self.pool.finish(connection, correlation_id, left_s, should_abandon, overdue_s=0.0)
+            should_abandon = partial(self._runner.run_leader_check, check)
+        waited_s = self.first_wait_s if data is None else 0.0
+        return self.pool.finish(
+            connection,
+            correlation_id,
+            self._timeout_s - waited_s,
+            should_abandon,
+            overdue_s=OVERDUE_S - waited_s,
+            total_s=options.delivery_timeout_s,
+        )
 
     def _prepare(self, where: TopicPartition) -> FastPath:
         options, pool = self._core.options, self.pool

@@ -1,157 +1,133 @@
-"""One produce request and its response, on a pooled connection.
+"""The socket I/O of a produce pipeline, on a connection that is borrowed while it has requests.
 
-`ProduceExchange.advance` gets as far as it can without blocking. `ProduceExchange.finish` blocks,
-and continues from any stage.
+A sender thread, the shared I/O loop and a committing thread all use these steps. Errors become the
+results of the requests.
 """
 
 from __future__ import annotations
 
-import contextlib
-from functools import partial
+import math
 from typing import TYPE_CHECKING
 
 from streambus_client._clock import monotonic
-from streambus_client._network.operations import OVERDUE_S
-from streambus_client._producer.encoding import encode_pending
-from streambus_client.errors import ClientError, ConnectionLostError
+from streambus_client._network.operations import NO_RESPONSE
+from streambus_client._producer.pipeline import Pipeline, as_client_error
+from streambus_client.errors import RecordTooLargeError
 
 if TYPE_CHECKING:
     from streambus_client._blocking._connection import BlockingConnection
     from streambus_client._blocking._driver import Runner
-    from streambus_client._blocking._io_loop import Steps
     from streambus_client._producer.core import ProducerCore
-    from streambus_client._producer.sender import CallResult, ProduceCall
+    from streambus_client._producer.sender import ProduceCall
 
 
 class ProduceExchange:
-    """The progress of one produce request. One thread at a time uses it.
+    """Writes the requests for one broker, and reads the responses. One thread at a time uses it.
 
     Attributes:
-        call: the broker and the batches.
-        is_done: whether the exchange has ended.
-        result: the response or the error; None with ``acks=0``.
+        pipeline: the requests.
+        connection: the borrowed connection, if any.
+        unsent: a request that was taken, and waits for `send`.
+        is_writing: whether a request is partly written.
     """
 
-    __slots__ = (
-        "_connection",
-        "_core",
-        "_correlation_id",
-        "_pool",
-        "_runner",
-        "_sent_at",
-        "call",
-        "is_done",
-        "result",
-    )
-
-    def __init__(self, core: ProducerCore, runner: Runner, call: ProduceCall) -> None:
+    def __init__(self, core: ProducerCore, runner: Runner, node_id: int) -> None:
+        self.pipeline = Pipeline(core, node_id)
+        self.connection: BlockingConnection | None = None
+        self.unsent: ProduceCall | None = None
+        self.is_writing = False
         self._core = core
         self._runner = runner
-        self._pool = runner.pool.for_requests(answered=core.options.acks != 0)
-        self._connection: BlockingConnection | None = None
-        self._correlation_id = 0
-        self._sent_at: float | None = None
-        self.call = call
-        self.is_done = False
-        self.result: CallResult = None
+        self._is_answered = core.options.acks != 0
+        self._pool = runner.pool.for_requests(answered=self._is_answered)
+        self._waiting: dict[int, ProduceCall] = {}  # by correlation id
 
-    def advance(self) -> Steps[None]:
-        """Encode, send and receive in the I/O loop; stop at the first step that would block."""
-        core, call = self._core, self.call
+    def take(self, now: float) -> None:
+        """Set `unsent`, if a request is due and the connection is free. Call under the lock."""
+        must_drain = self.connection is not None and now >= self.connection.reauthenticate_at
+        if not (self.unsent or self.is_writing or must_drain):
+            self.unsent = self.pipeline.take(now)
+
+    def borrow_idle(self) -> bool:
+        """Get a connection without blocking; return whether there is one."""
+        if self.connection is None:
+            address = self._core.session.cluster.brokers.get(self.pipeline.node_id)
+            self.connection = None if address is None else self._pool.take_idle(address)
+        return self.connection is not None
+
+    def send(self, call: ProduceCall) -> None:
+        """Begin to write a request whose batches are encoded. Blocks only to connect."""
+        core = self._core
         try:
-            for batch in call.batches:
-                encode_pending(batch, core.options.codec)
-        except ClientError:
-            return  # the sender thread encodes the batch again, and fails it
-        address = core.session.cluster.brokers.get(call.node_id)
-        if address is None or (connection := self._pool.take_idle(address)) is None:
+            if not self.borrow_idle():
+                self.connection = self._pool.take(*self.pipeline.destination(monotonic()))
+                self.pipeline.on_connected(monotonic())
+            connection = self.connection
+            assert connection is not None
+            request = call.request(core.options.acks, core.ack_timeout_ms)
+            self._waiting[connection.queue_request(request, answered=self._is_answered)] = call
+            self._write(connection)
+        except RecordTooLargeError as error:
+            call.end(error)
+            self._release_if_idle()
+        except Exception as error:  # noqa: BLE001 - see `_fail`
+            self._fail(error)
+
+    def receive(self, timeout_s: float) -> None:
+        """Continue to write, and read once; wait at most ``timeout_s`` for either."""
+        if (connection := self.connection) is None:
             return
         try:
-            self._queue_request(connection)
-            if (yield None) or not connection.send_queued(blocking=False):
-                return
-        except ClientError as error:
-            self._fail(connection, error)
+            if self.is_writing:
+                connection.wait_writable(timeout_s, or_readable=True)
+                timeout_s = 0.0
+            for response in connection.receive(timeout_s):
+                self._waiting.pop(response.correlation_id).end(response.error or response.message)
+            if self.is_writing:
+                self._write(connection)
+            self._release_if_idle()
+        except Exception as error:  # noqa: BLE001 - see `_fail`
+            self._fail(error)
+
+    def wait(self) -> None:
+        """Block until something may have changed, and examine an overdue request."""
+        pipeline = self.pipeline
+        wait_s = min(pipeline.check_at - monotonic(), pipeline.poll_s)
+        self.receive(max(math.ceil(wait_s * 1000), 0) / 1000)  # rounded, to keep the socket option
+        connection = self.connection
+        if connection is None or pipeline.has_results or monotonic() < pipeline.check_at:
             return
-        if core.options.acks == 0:
+        try:
+            self._runner.run(pipeline.check(connection.address, connection.transfer()))
+        except Exception as error:  # noqa: BLE001 - see `_fail`
+            self.receive(0.0)  # a response may have come during a leader check
+            self._fail(error)
+
+    def close(self) -> None:
+        """Close the connection, if it still has requests."""
+        connection, self.connection = self.connection, None
+        self._waiting.clear()
+        self.is_writing = False
+        if connection is not None:
+            connection.close()
+
+    def _write(self, connection: BlockingConnection) -> None:
+        self.is_writing = not connection.send_queued(blocking=False)
+        if not (self._is_answered or self.is_writing):
+            self._waiting.popitem()[1].end(None)
+            self._release_if_idle()
+
+    def _release_if_idle(self) -> None:
+        if not self._waiting and (connection := self.connection) is not None:
+            self.connection = None
             self._pool.release(connection)
-            self.is_done = True
-            return
-        self._sent_at = now = monotonic()
-        overdue_s = min(OVERDUE_S, core.sender.response_timeout_s(call, now))
-        if not (yield connection.socket, now + overdue_s):
-            self._receive(connection, 0.0)
 
-    def finish(self) -> CallResult:
-        """Do the remaining steps, and return the result. The batches must be encoded.
-
-        Raises:
-            ClientError: the request could not be sent, or got no response.
-        """
-        if self.is_done:
-            return self.result
-        core, call, pool = self._core, self.call, self._pool
-        began = monotonic() if self._sent_at is None else self._sent_at
-        timeout_s = core.sender.response_timeout_s(call, began)
-        connection = self._connection
-        if connection is None:
-            address = core.session.cluster.brokers.get(call.node_id)
-            if address is None:
-                raise ConnectionLostError(f"broker {call.node_id}", "the broker left the cluster")
-            connection = pool.take_idle(address) or pool.take(
-                address, min(timeout_s, core.sender.connect_timeout_s(call))
-            )
-            self._queue_request(connection)
-        connection.send_queued(blocking=True)
-        if core.options.acks == 0:
-            pool.release(connection)
-            return None
-        if call.is_urgent:
-            self._encode_ahead()
-        if self._sent_at is None:
-            self._sent_at = monotonic()
-            if self._receive(connection, timeout_s if timeout_s < OVERDUE_S else OVERDUE_S):
-                return self.result
-        waited_s = monotonic() - self._sent_at
-        check = core.sender.leader_check(call)
-        gives_up = None if check is None else partial(self._runner.run_leader_check, check)
-        reply = pool.finish(
-            connection,
-            self._correlation_id,
-            timeout_s - waited_s,
-            gives_up,
-            overdue_s=OVERDUE_S - waited_s,
-        )
-        result: CallResult = reply.error or reply.message
-        return result
-
-    def _receive(self, connection: BlockingConnection, timeout_s: float) -> bool:
-        """Read from the connection once; return whether that has ended the exchange."""
-        try:
-            reply = connection.poll_response(self._correlation_id, timeout_s)
-        except ClientError as error:
-            self._fail(connection, error)
-            return True
-        if reply is not None:
-            self.result, self.is_done = reply.error or reply.message, True
-            self._pool.release(connection)
-        return self.is_done
-
-    def _fail(self, connection: BlockingConnection, error: ClientError) -> None:
-        if isinstance(error, ConnectionLostError):
-            self._pool.record_failure(connection.address, error)
-        self.result, self.is_done = error, True
-
-    def _queue_request(self, connection: BlockingConnection) -> None:
-        acks = self._core.options.acks
-        request = self.call.request(acks, self._core.ack_timeout_ms)
-        self._correlation_id = connection.queue_request(request, answered=acks != 0)
-        self._connection = connection
-
-    def _encode_ahead(self) -> None:
-        """Encode the next batch while the broker handles this request."""
-        with self._runner.lock:
-            batch = self._core.sender.encode_ahead(self.call)
-        if batch is not None:
-            with contextlib.suppress(ClientError):  # reported when that batch is sent
-                encode_pending(batch, self._core.options.codec)
+    def _fail(self, error: Exception) -> None:
+        """End all requests with a client error; re-raise a bug, or a signal handler's exception."""
+        if self.connection is not None and isinstance(error, NO_RESPONSE):
+            self._pool.record_failure(self.connection.address, error)
+        self.close()
+        failure = as_client_error(error)
+        self.pipeline.end_all(failure)
+        if failure is not error:
+            raise error

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import _thread
 import contextlib
-import math
 import time
 from typing import TYPE_CHECKING, Any
 
@@ -19,10 +18,6 @@ from streambus_client._blocking._producer_io import SendingClient
 from streambus_client._blocking._signal import is_lock_owned
 from streambus_client._clock import monotonic
 from streambus_client._network.metadata import STALE_METADATA_CODES
-from streambus_client._network.operations import (
-    OVERDUE_S,
-    response_timeout_s,
-)
 from streambus_client._producer.core import (
     RECORD_BYTES_MAX,
     new_sequencer,
@@ -44,7 +39,7 @@ from streambus_client.errors import (
     RequestTimedOutError,
     error_for,
 )
-from streambus_protocol import FRAME_BYTES_MAX, NO_PRODUCER, ApiKey
+from streambus_protocol import FRAME_BYTES_MAX, NO_PRODUCER
 
 if TYPE_CHECKING:
     from streambus_client._arguments import FlatHeaders
@@ -62,12 +57,6 @@ class ProducerShell(SendingClient):
 
     def _init_process_state(self) -> None:
         super()._init_process_state()
-        repeatable = self._options.repeatable
-        self._response_timeout_s = response_timeout_s(
-            self._session.options, 0, repeatable=repeatable
-        )
-        checks_leader = self._options.retries_max != 0
-        self._overdue_s = min(OVERDUE_S if checks_leader else math.inf, self._response_timeout_s)
         self._fast_paths = FastPaths(self._runner, self._core)
 
     def _threads(self) -> Threads:
@@ -216,31 +205,22 @@ class ProducerShell(SendingClient):
                 connection.send_bytes(frame)
                 pool.release(connection)
                 return -1
-            data = connection.exchange(frame, self._overdue_s)
+            data = connection.exchange(frame, self._fast_paths.first_wait_s)
             if data is not None:
                 offset = fast_path.template.read_offset(data, correlation_id)
                 if offset is not None:
                     pool.release(connection)
                     return offset
-            connection.core.expect(correlation_id, ApiKey.PRODUCE)
-            if data is not None:
-                response = connection.read_response_rest(
-                    data, correlation_id, self._response_timeout_s
-                )
-                pool.release(connection)
         except ClientError as error:
             if isinstance(error, ConnectionLostError | RequestTimedOutError):
                 pool.record_failure(fast_path.address, error)
             self._handle_send_error(error, fast_path)
             return None
-        if data is None:
-            try:
-                response = self._fast_paths.wait_for_overdue(
-                    fast_path, connection, correlation_id, self._response_timeout_s
-                )
-            except ClientError as error:
-                self._handle_send_error(error, fast_path)
-                return None
+        try:
+            response = self._fast_paths.finish(fast_path, connection, correlation_id, data)
+        except ClientError as error:
+            self._handle_send_error(error, fast_path)
+            return None
         if response.error is not None:
             self._handle_send_error(response.error, fast_path)
             return None

@@ -2,9 +2,8 @@
 
 Rules:
     1. Pure: no clock, no thread, no socket. Times come in as seconds of one monotonic clock.
-    2. Per partition, batches are sent in the order in which their first records came, and one at a
-       time. A batch is sent after its predecessor was acknowledged or has failed permanently. A
-       retry therefore never reorders batches.
+    2. Per partition, batches are sent and completed in the order in which their first records
+       came. The batches in flight are always the oldest ones.
     3. Every batch that was begun ends in exactly one call of its outcome's ``resolve`` or ``fail``.
     4. The bytes of every incomplete batch count against ``buffer_bytes_max``. One record larger
        than the bound is admitted alone, because otherwise it could never be sent.
@@ -23,7 +22,7 @@ from typing import TYPE_CHECKING
 from streambus_client._producer.batch import PendingBatch
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Sequence
+    from collections.abc import Callable, Iterable, Iterator, Sequence
 
     from streambus_client._arguments import FlatHeaders
     from streambus_client._types import TopicPartition
@@ -58,7 +57,7 @@ class Accumulator:
         self._delivery_timeout_s = delivery_timeout_s
         self._on_closed = on_closed
         self._on_failed = on_failed
-        # No queue is empty. Its first batch may be in flight, and its last may be open.
+        # No queue is empty. Its first batches may be in flight, and its last may be open.
         self._queues: dict[TopicPartition, list[PendingBatch]] = {}
         self._buffered_bytes = 0
         self._limits: dict[str, int] = {}  # for topics that refused a batch as too large
@@ -155,6 +154,23 @@ class Accumulator:
             return []
         return [queue[0] for queue in self._queues.values() if not queue[0].in_flight]
 
+    def successors(self, in_flight_max: int) -> Iterator[tuple[PendingBatch, PendingBatch]]:
+        """Yield the oldest batch and the next unsent one, where fewer batches are in flight."""
+        for queue in list(self._queues.values()):
+            if queue[0].in_flight:
+                for batch in queue[1:in_flight_max]:
+                    if not batch.in_flight:
+                        yield queue[0], batch
+                        break
+
+    def recall_successors(self, batch: PendingBatch) -> None:
+        """Requeue the batches in flight behind a partition's oldest; they may yet be written."""
+        for later in self._queues[batch.where][1:]:
+            if not later.in_flight:
+                break
+            later.in_flight, later.maybe_written = False, True
+            later.attempts -= 1
+
     def first(self, where: TopicPartition) -> PendingBatch:
         """The oldest batch of a partition that has incomplete batches."""
         return self._queues[where][0]
@@ -175,9 +191,11 @@ class Accumulator:
         return next_batch
 
     def take(self, where: TopicPartition) -> PendingBatch:
-        """Return the first batch of a sendable partition, and mark it as in flight."""
-        batch = self._queues[where][0]
-        assert not batch.in_flight, "one batch of a partition at a time"
+        """Return a partition's oldest batch that is not in flight, and mark it as in flight."""
+        for batch in self._queues[where]:
+            if not batch.in_flight:
+                break
+        assert not batch.in_flight, "the partition has an unsent batch"
         if not batch.closed:
             self._close(batch)
         if batch.burst is not None:
@@ -207,9 +225,8 @@ class Accumulator:
         return self._queues.get(where, ())
 
     def reenqueue(self, batch: PendingBatch, retry_at: float, error: Exception) -> None:
-        """Requeue an in-flight batch at the front of its partition, to retry at ``retry_at``."""
+        """Requeue an in-flight batch that no other follows in flight, to retry at ``retry_at``."""
         assert batch.in_flight
-        assert self.first(batch.where) is batch
         batch.in_flight = False
         batch.due_at = retry_at
         batch.last_error = error

@@ -41,6 +41,7 @@ class PendingBatch:
         attempts: how often it was sent.
         due_at: when its linger time or retry backoff ends, in seconds.
         in_flight: whether the batch is part of a request whose result is not reported yet.
+        call_id: the broker and the serial number of the last request that carried the batch.
         encoded: the serialized batch, once it has been encoded; kept for retries.
         stamp: the producer id, epoch and sequence number, if idempotent; kept for retries.
         flags: the batch header flags, which mark a transactional batch.
@@ -53,6 +54,7 @@ class PendingBatch:
         "attempts",
         "burst",
         "bytes_max",
+        "call_id",
         "closed",
         "count",
         "deadline",
@@ -100,6 +102,7 @@ class PendingBatch:
         self.attempts = 0
         self.due_at = now
         self.in_flight = False
+        self.call_id = (-1, 0)
         self.encoded: bytes | None = None
         self.stamp: ProducerStamp | None = None
         self.flags = 0

@@ -5,10 +5,10 @@ batches. A duplicate batch is acknowledged with its original offset.
 
 Rules:
     1. Pure, and not thread-safe: a sequencer has one user at a time.
-    2. Each producer id has at most one batch per partition in flight. A batch is resent with the
-       same sequence number and bytes until its outcome is known or it times out. The background
-       sender and each concurrent ``send`` therefore use separate producer ids, each with its own
-       `Sequencer`.
+    2. Each producer id has at most `BATCHES_IN_FLIGHT_MAX` batches per partition in flight, all on
+       one connection. A batch is resent with the same sequence number and bytes until its outcome
+       is known or it times out. The background sender and each concurrent ``send`` therefore use
+       separate producer ids, each with its own `Sequencer`.
     3. An abandoned batch may or may not be in the log, so the next expected sequence number is
        unknown, and later batches could wait forever or be rejected. The producer therefore bumps
        its epoch for that partition, and restarts at sequence number 0. If the old batch arrives
@@ -32,6 +32,8 @@ if TYPE_CHECKING:
 
 SEQUENCE_MASK = 2**31 - 1
 EPOCH_MAX = 2**15 - 1
+BATCHES_IN_FLIGHT_MAX = 5
+"""Brokers remember the offsets of this many batches per producer and partition."""
 
 SEQUENCE_CODES = frozenset(
     {
@@ -81,6 +83,14 @@ class Sequencer:
         self._sequences[where] = (epoch, (base + count) & SEQUENCE_MASK)
         stamp: ProducerStamp = _new_stamp(ProducerStamp, (self.producer_id, epoch, base))
         return stamp
+
+    def continues(self, where: TopicPartition, stamp: ProducerStamp | None) -> bool:
+        """Whether a broker would refuse the partition's next batch if it lacks ``stamp``'s.
+
+        It might not under another producer id or epoch, or after the sequence has wrapped to 0.
+        """
+        epoch, base = self._sequences.get(where) or (self._epoch, 0)
+        return stamp is not None and stamp[:2] == (self.producer_id, epoch) and stamp[2] < base
 
     @property
     def is_used(self) -> bool:

@@ -3,21 +3,27 @@
 Rules:
     1. Pure, and not thread-safe: the I/O layer calls it under its lock, and calls the returned
        callbacks without it.
-    2. One request per broker is in flight at a time; it carries a batch of every partition that is
-       due and led by that broker. Records that arrive meanwhile join the next request, so batches
-       grow with the load.
-    3. The result of each dispatched batch is reported exactly once, by ``on_response`` or
-       ``on_failure``.
+    2. A request carries one batch of each partition that is due and led by its broker. The broker's
+       `Window` limits the size and number of requests in flight. Records that arrive meanwhile join
+       the next request, so batches grow with the load.
+    3. The result of each request is reported exactly once, by ``on_response`` or ``on_failure``,
+       and in the order of that broker's requests.
     4. A batch completes with its offset, with the first error that is not retriable, or with
        ``DeliveryTimedOutError`` at its deadline. The sender removes a batch in no other way, so
        every future completes.
     5. A batch that is too large for its topic is divided and sent again (KIP-126). A single
        oversized record fails alone.
+    6. Only an idempotent producer has several batches of a partition in flight: the broker refuses
+       a batch whose predecessor is missing. Unless the oldest batch succeeds, the results of its
+       successors are ignored. They are resent one at a time, with the same sequence numbers.
+    7. Successors get new sequence numbers only if the oldest batch is not in the log. If it fails
+       with an unknown outcome, those already sent fail with it: a copy may still be on its way.
 """
 
 from __future__ import annotations
 
 import math
+from collections import defaultdict
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from operator import attrgetter
@@ -25,18 +31,20 @@ from typing import TYPE_CHECKING
 
 from streambus_client._backoff import Backoff, wait_before_retry_s
 from streambus_client._network.metadata import STALE_METADATA_CODES
-from streambus_client._network.operations import (
-    NO_RESPONSE,
-    connect_timeout_s,
-    leader_check_for,
-    response_timeout_s,
-)
+from streambus_client._network.operations import NO_RESPONSE
 from streambus_client._options import REQUEST_OVERHEAD_BYTES, ProducerOptions
-from streambus_client._producer.idempotence import SEQUENCE_CODES, SequenceOutcome, classify
+from streambus_client._producer.idempotence import (
+    BATCHES_IN_FLIGHT_MAX,
+    SEQUENCE_CODES,
+    SequenceOutcome,
+    classify,
+)
 from streambus_client._producer.pacer import THROTTLE_S_MAX
 from streambus_client._producer.reroute import reroute_batch
 from streambus_client._producer.wakeups import MAINTENANCE, LoopId, Wakeups
+from streambus_client._producer.window import REQUESTS_MAX, Window
 from streambus_client.errors import (
+    BrokerError,
     ClientError,
     DeliveryTimedOutError,
     ProtocolViolationError,
@@ -52,7 +60,7 @@ from streambus_protocol import (
 )
 
 if TYPE_CHECKING:
-    from streambus_client._network.operations import LeaderCheck, Session
+    from streambus_client._network.operations import Session
     from streambus_client._producer.accumulator import Accumulator
     from streambus_client._producer.batch import PendingBatch
     from streambus_client._producer.idempotence import Sequencer
@@ -62,18 +70,31 @@ Callbacks = list[Callable[[], None]]
 CallResult = ProduceResponse | ClientError | None
 
 _new_tuple = tuple.__new__
-_error_of, _opened_at = attrgetter("error"), attrgetter("opened_at")
+_error_of, _is_closed = attrgetter("error"), attrgetter("closed")
+_size_of = attrgetter("size_bytes")
 _LEADER_REFRESH_S = 0.1
 _PAUSE_S_MIN = 0.001
 _OVERDUE_PAUSE_S = 0.02
 _THROTTLE_SHARE_MAX = 0.1
 """The maximum fraction of the delivery timeout that a sender may wait in the rate limiter."""
-_REQUEST_BYTES = 4 * 1024 * 1024  # the target request size; a broker needs twice this much memory
+_DEADLINE_SHARE_MAX = 0.1
+"""The fraction of the delivery timeout by which a batch may expire early under rule 7."""
+_CONTENT_CODES = frozenset(
+    {
+        ErrorCode.FRAME_TOO_LARGE,
+        ErrorCode.MESSAGE_TOO_LARGE,
+        ErrorCode.INVALID_DELAY,
+        ErrorCode.MISSING_KEY,
+        ErrorCode.UNKNOWN_SCHEMA,
+        ErrorCode.INVALID_TIMESTAMP,
+    }
+)
+"""Refusals of a batch's content, which its earlier attempts must have met too."""
 _PER_PARTITION_BYTES = 300
 """The most that one partition's name and framing add to a request."""
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, eq=False)
 class ProduceCall:
     """One request for one broker.
 
@@ -86,6 +107,11 @@ class ProduceCall:
         metadata_changes: the count of metadata changes when the broker was chosen.
         is_urgent: whether a batch is full, flushed or retried, so that a delay cannot enlarge it.
         size_bytes: the estimated size of the batches before compression.
+        call_id: the broker, and a serial number.
+        sent_at: when the request was sent, in seconds.
+        delivered_bytes: the window's count of delivered bytes at that time.
+        has_ended: whether the result is known.
+        result: the response or the error; None with ``acks=0``.
     """
 
     node_id: int
@@ -95,6 +121,20 @@ class ProduceCall:
     metadata_changes: int
     is_urgent: bool = False
     size_bytes: int = 0
+    call_id: tuple[int, int] = (-1, 0)
+    sent_at: float = 0.0
+    delivered_bytes: int = 0
+    has_ended: bool = False
+    result: CallResult = None
+
+    def end(self, result: CallResult) -> None:
+        """Store the result, unless there is one already."""
+        if not self.has_ended:
+            self.result, self.has_ended = result, True
+
+    def decides(self, batch: PendingBatch) -> bool:
+        """Whether the result applies to a batch: it was neither recalled nor abandoned."""
+        return batch.in_flight and batch.call_id is self.call_id and not batch.outcome.done
 
     def request(self, acks: int, timeout_ms: int) -> ProduceRequest:
         """Build the request; every batch must already be encoded."""
@@ -105,13 +145,22 @@ class ProduceCall:
         return _new_tuple(ProduceRequest, (acks, timeout_ms, tuple(partitions)))
 
 
-def is_acknowledged(call: ProduceCall, result: CallResult) -> bool:
-    """Whether every batch of a call succeeded."""
+def is_acknowledged(call: ProduceCall) -> bool:
+    """Whether no batch of a call has failed so far."""
+    result = call.result
     if result is None:
         return True
     if isinstance(result, ClientError) or len(result.partitions) != len(call.batches):
         return False
     return not any(map(_error_of, result.partitions))
+
+
+def _is_absent(batch: PendingBatch, error: ClientError) -> bool:
+    """Whether an error proves that no attempt has written the batch."""
+    if error.code in _CONTENT_CODES:
+        return True
+    is_refusal = isinstance(error, BrokerError) and error.code != ErrorCode.INTERNAL
+    return is_refusal and not (error.retriable or batch.maybe_written or batch.last_error)
 
 
 class Sender:
@@ -127,6 +176,8 @@ class Sender:
         sequencer: assigns an idempotent producer's sequence numbers; set once the I/O layer has
             obtained a producer id.
         wakeups: schedules the wakeups of the I/O layer's background loops.
+        windows: the send window of each broker.
+        throttled_until: when the pause ends that a broker has asked for (quotas), in seconds.
     """
 
     def __init__(
@@ -141,8 +192,10 @@ class Sender:
         self._options = options
         self._request_bytes_max = FRAME_BYTES_MAX - REQUEST_OVERHEAD_BYTES
         self._choose = choose
-        self._in_flight: set[int] = set()
-        self._backoff_until: dict[int, float] = {}  # brokers that asked for a pause (quotas)
+        self._in_flight: dict[int, list[ProduceCall]] = {}  # no list is empty
+        self._call_count = 0
+        self.windows: defaultdict[int, Window] = defaultdict(Window)
+        self.throttled_until: dict[int, float] = {}
         self._backoffs: dict[TopicPartition, Backoff] = {}
         self.sequencer: Sequencer | None = None
         self.wakeups = Wakeups()
@@ -164,8 +217,8 @@ class Sender:
         if not self._can_assign_sequence:
             return set()
         nodes = {self._cluster.leader(where) for where in self._accumulator.sendable(now)}
-        backing_off = {node for node, until in self._backoff_until.items() if until > now}
-        return {node for node in nodes if node is not None} - self._in_flight - backing_off
+        backing_off = {node for node, until in self.throttled_until.items() if until > now}
+        return {node for node in nodes if node is not None} - self._in_flight.keys() - backing_off
 
     def topics_without_leader(self, now: float) -> list[str]:
         """Return the topics that need metadata because a ready batch has no known leader."""
@@ -205,7 +258,7 @@ class Sender:
         if loop is None:
             times.append(self._accumulator.next_expiry())
         elif times:
-            times = [max(min(times), self._backoff_until.get(loop, -math.inf))]
+            times = [max(min(times), self.throttled_until.get(loop, -math.inf))]
         due_at = math.inf
         for moment in times:
             due_at = min(due_at, moment if moment > now else now + _OVERDUE_PAUSE_S)
@@ -228,81 +281,101 @@ class Sender:
         attempt_s = min(self._session.attempt_s, expiry_s)
         return now + _LEADER_REFRESH_S, max(attempt_s, _LEADER_REFRESH_S)
 
-    def take(self, node_id: int, now: float) -> ProduceCall | None:
-        """Return a broker's next request; None if nothing is due or a request is in flight."""
-        waiting = self._accumulator.next_batches()
-        if not waiting or node_id in self._in_flight or not self._can_assign_sequence:
+    def take(
+        self, node_id: int, now: float, behind: ProduceCall | None = None
+    ) -> ProduceCall | None:
+        """Return a broker's next request; None if nothing is due or the window is full.
+
+        ``behind`` is the last request on the caller's connection. While a broker has requests in
+        flight, only their connection gets more.
+        """
+        if self._accumulator.empty or not self._can_assign_sequence:
             return None
-        if self._backoff_until.get(node_id, 0.0) > now:
+        if self.throttled_until.get(node_id, 0.0) > now:
             return None
-        accumulator, size_bytes_max = self._accumulator, self._options.batch_bytes_max
-        batches: list[PendingBatch] = []
-        oversized: list[PendingBatch] = []
-        for batch in waiting:
-            if batch.due_at <= now and self._cluster.leader(batch.where) == node_id:
-                (batches if batch.size_bytes <= size_bytes_max else oversized).append(batch)
-        if len(batches) > 1:
-            batches.sort(key=_opened_at)
-        if oversized:  # these go first: behind busy partitions they might never fit
-            batches[:0] = sorted(oversized, key=_opened_at)
-        if not batches:
-            return None
+        calls = self._in_flight.get(node_id)
+        if calls is None:
+            batches = self._due(self._accumulator.next_batches(), node_id, now)
+        else:
+            batches = self._due_behind(calls, now) if calls[-1] is behind else []
+        return self._new_call(node_id, batches, now) if batches else None
+
+    def _due(self, batches: list[PendingBatch], node_id: int, now: float) -> list[PendingBatch]:
+        leader = self._cluster.leader
+        return [each for each in batches if each.due_at <= now and leader(each.where) == node_id]
+
+    def _due_behind(self, calls: list[ProduceCall], now: float) -> list[PendingBatch]:
+        """The batches for a request that overlaps others; none if they should grow first."""
+        node_id = calls[0].node_id
+        window = self.windows[node_id]
+        if len(calls) >= REQUESTS_MAX or sum(map(_size_of, calls)) >= window.size_bytes:
+            return []
+        may_be_small = now >= calls[-1].sent_at + window.gap_s
+        batches = self._accumulator.next_batches()
+        if self._options.repeatable:
+            for oldest, batch in self._accumulator.successors(BATCHES_IN_FLIGHT_MAX):
+                if (batch.closed or may_be_small) and self._may_follow(oldest, batch, node_id):
+                    batches.append(batch)
+        if may_be_small or any(map(_is_closed, batches)):
+            batches = self._due(batches, node_id, now)
+            if may_be_small or any(map(_is_closed, batches)):
+                return batches
+        return []
+
+    def _may_follow(self, oldest: PendingBatch, batch: PendingBatch, node_id: int) -> bool:
+        """Whether a batch may be sent while its partition's oldest is in flight (rules 6, 7)."""
+        if oldest.last_error or oldest.maybe_written or batch.last_error or batch.maybe_written:
+            return False
+        early_s_max = self._options.delivery_timeout_s * _DEADLINE_SHARE_MAX
+        return (
+            oldest.call_id[0] == node_id
+            and batch.deadline - oldest.deadline <= early_s_max
+            and self.sequencer is not None
+            and self.sequencer.continues(oldest.where, oldest.stamp)
+        )
+
+    def _new_call(self, node_id: int, batches: list[PendingBatch], now: float) -> ProduceCall:
+        window, size_bytes_max = self.windows[node_id], self._options.batch_bytes_max
+        if len(batches) > 1:  # oversized batches go first: behind others they might never fit
+            batches.sort(key=lambda each: (each.size_bytes <= size_bytes_max, each.opened_at))
+        self._call_count += 1
         call = ProduceCall(node_id, [], 0, now, self._cluster.changes)
-        room = self._request_bytes_max
-        room_min = max(size_bytes_max, room - _REQUEST_BYTES + 1)
+        call.call_id = node_id, self._call_count
+        call.sent_at, call.delivered_bytes = now, window.delivered_bytes
+        room, full_bytes = self._request_bytes_max, window.request_bytes
         for batch in batches:
-            if batch.size_bytes > room and call.batches:
+            if call.batches and batch.size_bytes > room:
                 continue
+            if call.batches and call.size_bytes + batch.size_bytes > full_bytes:
+                break
             if batch.attempts > call.failures:
                 call.failures = batch.attempts
             if batch.deadline > call.deadline:
                 call.deadline = batch.deadline
             call.is_urgent |= batch.closed
-            call.batches.append(accumulator.take(batch.where))
+            call.batches.append(self._accumulator.take(batch.where))
+            batch.call_id = call.call_id
             self._assign_sequence(batch)
             call.size_bytes += batch.size_bytes
             room -= batch.size_bytes + _PER_PARTITION_BYTES
-            if room < room_min:
+            if room < size_bytes_max:
                 break
-        self._in_flight.add(node_id)
+        self._in_flight.setdefault(node_id, []).append(call)
         return call
 
-    def response_timeout_s(self, call: ProduceCall, now: float) -> float:
-        """The response timeout for this call, capped by its batches' delivery deadlines.
-
-        Idempotent batches are safe to resend, so they do not wait long for a silent leader.
-        """
-        repeatable = self._options.repeatable
-        timeout_s = response_timeout_s(self._session.options, call.failures, repeatable=repeatable)
-        return min(timeout_s, max(call.deadline - now, 0.05))
-
-    def connect_timeout_s(self, call: ProduceCall) -> float:
-        """The connect timeout for this call, in seconds; short, since leadership may move."""
-        if self._options.retries_max == 0:
-            return math.inf
-        return connect_timeout_s(call.failures)
-
-    def leader_check(self, call: ProduceCall) -> LeaderCheck | None:
-        """Create the check that decides whether to stop waiting for an overdue produce response.
-
-        Returns None if the request must not be abandoned, because only its response can show
-        whether the batches were written.
-        """
-        address = self._cluster.brokers.get(call.node_id)
-        if address is None or self._options.retries_max == 0:
-            return None
-        partitions = [batch.where for batch in call.batches]
-        repeatable = self._options.repeatable
-        return leader_check_for(
-            self._session, address, partitions, call.failures, repeatable=repeatable
-        )
+    def _remove_call(self, call: ProduceCall) -> None:
+        calls = self._in_flight.get(call.node_id)
+        if calls and calls[0] is call:  # otherwise it was abandoned, or is removed already
+            if len(calls) == 1:
+                del self._in_flight[call.node_id]
+            else:
+                del calls[0]
 
     def encode_ahead(self, call: ProduceCall) -> PendingBatch | None:
-        """Return a queued batch that can be encoded while this request is in flight, if any."""
-        for batch in call.batches:
+        """Return a batch that must wait for this request, but can be encoded meanwhile."""
+        for batch in () if self._options.idempotent else call.batches:
             next_batch = self._accumulator.peek_closed(batch.where)
-            if next_batch is not None and next_batch.encoded is None and self._can_assign_sequence:
-                self._assign_sequence(next_batch)
+            if next_batch is not None and next_batch.encoded is None:
                 return next_batch
         return None
 
@@ -312,6 +385,11 @@ class Sender:
         """Fail a batch of an unsent call because the batch cannot be encoded."""
         call.batches.remove(batch)
         self.wakeups.wake_all()
+        if not call.decides(batch):
+            return []
+        if self._accumulator.first(batch.where) is not batch:  # it fails once it is the oldest
+            self._accumulator.reenqueue(batch, batch.due_at, error)
+            return []
         return self._fail_batch(batch, error)
 
     def clear_in_flight(self) -> None:
@@ -321,7 +399,7 @@ class Sender:
     def complete_call(self, call: ProduceCall, result: CallResult, now: float) -> Callbacks:
         """Handle a call that got a response, failed, or became empty before it was sent."""
         if not call.batches:
-            self._in_flight.discard(call.node_id)
+            self._remove_call(call)
             return []
         if isinstance(result, ClientError):
             return self.on_failure(call, result, now)
@@ -331,18 +409,20 @@ class Sender:
         self, call: ProduceCall, response: ProduceResponse | None, now: float
     ) -> Callbacks:
         """Handle a response. With ``acks=0`` it is None, and sent batches count as written."""
-        self._in_flight.discard(call.node_id)
+        self._remove_call(call)
+        window = self.windows[call.node_id]
+        window.on_response(call.size_bytes, call.delivered_bytes, now - call.sent_at)
         if call.metadata_changes != self._cluster.changes:
             self.wakeups.wake_all()  # the next batches may have another leader
         if response is None:
             return [
                 callback
                 for batch in call.batches
-                if not batch.outcome.done
+                if call.decides(batch)
                 for callback in self._accumulator.acknowledge(batch, -1)
             ]
         if response.throttle_ms:
-            self._backoff_until[call.node_id] = now + response.throttle_ms / 1000
+            self.throttled_until[call.node_id] = now + response.throttle_ms / 1000
         if len(response.partitions) != len(call.batches):
             problem = ProtocolViolationError(
                 "a produce response does not match the partitions in the request"
@@ -350,7 +430,7 @@ class Sender:
             return self.on_failure(call, problem, now)
         callbacks: Callbacks = []
         for batch, result in zip(call.batches, response.partitions):  # noqa: B905 - compared above
-            if batch.outcome.done:  # abandoned by a hard close
+            if not call.decides(batch):
                 continue
             if not result.error:
                 if self._backoffs and self._backoffs.pop(batch.where, None) is not None:
@@ -358,6 +438,7 @@ class Sender:
                 callbacks += self._accumulator.acknowledge(batch, result.base_offset)
                 continue
             self.wakeups.wake_all()
+            self._accumulator.recall_successors(batch)
             error = error_for(
                 result.error, f"{batch.topic}[{batch.partition}]", result.detail or ""
             )
@@ -383,21 +464,30 @@ class Sender:
 
     def on_failure(self, call: ProduceCall, error: ClientError, now: float) -> Callbacks:
         """Handle a request that got no response, or was rejected as a whole."""
-        self._in_flight.discard(call.node_id)
+        self._remove_call(call)
         self.wakeups.wake_all()
         address = self._cluster.brokers.get(call.node_id)
         if address is not None and isinstance(error, NO_RESPONSE):
             self._cluster.note_response(address, came=False)
-        if error.code == ErrorCode.FRAME_TOO_LARGE and self._shrink(call.batches, error, now):
+            self.windows[call.node_id].on_loss()
+        batches = [batch for batch in call.batches if call.decides(batch)]
+        for batch in batches:
+            self._accumulator.recall_successors(batch)
+        if error.code == ErrorCode.FRAME_TOO_LARGE and self._shrink(call, batches, error, now):
             return []
-        return self._retry_or_fail(call.batches, error, now)
+        return self._retry_or_fail(batches, error, now)
 
-    def _shrink(self, batches: list[PendingBatch], error: ClientError, now: float) -> bool:
+    def _shrink(
+        self, call: ProduceCall, batches: list[PendingBatch], error: ClientError, now: float
+    ) -> bool:
         """Queue the batches of an oversized request for smaller requests, if that is possible."""
-        if any(batch.outcome.done for batch in batches):  # abandoned by a hard close
+        for batch in call.batches:
+            if batch.call_id is call.call_id and not batch.in_flight:
+                batch.maybe_written = False  # recalled from its first request, which never left
+        if not batches:
             return False
-        if len(batches) > 1:
-            self._request_bytes_max = sum(batch.size_bytes for batch in batches) // 2
+        if len(call.batches) > 1:
+            self._request_bytes_max = call.size_bytes // 2
             for batch in batches:
                 batch.attempts -= 1
                 self._accumulator.reenqueue(batch, now, error)
@@ -475,8 +565,10 @@ class Sender:
         overdue = self._accumulator.pop_expired(now)
         callbacks: Callbacks = []
         for batch in overdue:
-            self._reset_sequences(batch)
             callbacks += batch.outcome.fail(self._timeout_error(batch))
+        for batch in overdue:
+            callbacks += self._fail_successors(batch, self._timeout_error(batch))
+            self._reset_sequences(batch)
         if not overdue:
             return None
         self.wakeups.wake_all()
@@ -543,8 +635,20 @@ class Sender:
 
     def _fail_batch(self, batch: PendingBatch, error: ClientError) -> Callbacks:
         self._session.waits.finish(f"{batch.topic}[{batch.partition}]")
+        callbacks = self._accumulator.fail(batch, error)
+        if not _is_absent(batch, error):
+            callbacks += self._fail_successors(batch, error)
         self._reset_sequences(batch)
-        return self._accumulator.fail(batch, error)
+        return callbacks
+
+    def _fail_successors(self, batch: PendingBatch, error: ClientError) -> Callbacks:
+        """Fail the batches that were sent behind a removed one with an unknown outcome (rule 7)."""
+        callbacks: Callbacks = []
+        for later in list(self._accumulator.batches_for(batch.where)):
+            if not later.maybe_written:
+                break
+            callbacks += self._accumulator.fail(later, error)
+        return callbacks
 
     def _reset_sequences(self, batch: PendingBatch, code: int = ErrorCode.NONE) -> None:
         """Reassign a partition's sequence numbers, for this batch and any that follow it."""

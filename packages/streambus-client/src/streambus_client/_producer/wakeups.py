@@ -55,6 +55,11 @@ class Wakeups:
             self._wake[loop]()
             self.alarms[loop] = due_at
 
+    def wake(self, loop: LoopId) -> None:
+        """Wake one loop, if it is running."""
+        if (wake := self._wake.get(loop)) is not None:
+            wake()
+
     def wake_all(self) -> None:
         """Wake every loop. Needs no lock."""
         for wake in list(self._wake.values()):

@@ -1,0 +1,79 @@
+"""The send window of one broker: how much a producer may have in flight. Pure.
+
+Rules:
+    1. The window is the amount that the path delivers in two round trips plus `_QUEUE_S`. So a
+       fast, distant path stays busy, and requests do not queue for long on a slow one.
+    2. Only a late response shrinks the window: a small request says nothing about the bandwidth.
+    3. A request takes at most half the window, but always one batch.
+    4. Small requests overlap only if the broker is distant, and are spread over the round trip.
+       With a nearby broker, waiting for the response costs little, and makes batches larger.
+"""
+
+from __future__ import annotations
+
+import math
+
+REQUESTS_MAX = 8
+"""The most requests in flight to one broker."""
+_REQUEST_BYTES_MAX = 4 * 1024 * 1024  # a broker needs twice this much memory
+_BYTES_MIN, _BYTES_INITIAL = 64 * 1024, 1024 * 1024
+_QUEUE_S = 0.5
+_DISTANT_S = 0.01
+_ROUND_TRIP_S_MAX = 1.0  # longer response times are due to transmission or queueing
+_SMALL_REQUESTS_PER_ROUND_TRIP = 4
+_SLOW_BYTES_PER_S = 32 * 1024  # assumed until a large request has been timed
+_SLOWDOWN_MAX = 8  # other traffic may take most of the measured bandwidth
+
+
+class Window:
+    """Estimates the round trip and the bandwidth to a broker from its responses.
+
+    Attributes:
+        size_bytes: no request is added once this many bytes are in flight.
+        delivered_bytes: the total size of all requests that got a response.
+        gap_s: the time between overlapping small requests; infinite if they must not overlap.
+    """
+
+    __slots__ = ("_bytes_per_s_min", "_round_trip_s", "delivered_bytes", "gap_s", "size_bytes")
+
+    def __init__(self) -> None:
+        self.size_bytes: float = _BYTES_INITIAL
+        self.delivered_bytes = 0
+        self.gap_s = math.inf
+        self._round_trip_s = _ROUND_TRIP_S_MAX
+        self._bytes_per_s_min: float = _SLOW_BYTES_PER_S
+
+    @property
+    def request_bytes(self) -> float:
+        """The size at which a request is full (rule 3)."""
+        return min(self.size_bytes / 2, _REQUEST_BYTES_MAX)
+
+    def transmission_s_max(self, size_bytes: int) -> float:
+        """How long a request may take to arrive, after a proxy has buffered all of it."""
+        return size_bytes / self._bytes_per_s_min
+
+    def on_response(self, size_bytes: int, delivered_before: int, took_s: float) -> None:
+        """Update the estimates.
+
+        Args:
+            size_bytes: the size of the request.
+            delivered_before: `delivered_bytes` when the request was sent.
+            took_s: the time from the request to its response.
+        """
+        self.delivered_bytes += size_bytes
+        if took_s < self._round_trip_s:
+            self._round_trip_s = took_s
+            is_distant = took_s >= _DISTANT_S
+            self.gap_s = took_s / _SMALL_REQUESTS_PER_ROUND_TRIP if is_distant else math.inf
+        delivered = self.delivered_bytes - delivered_before
+        bytes_per_s = delivered / (took_s or 1e-6)
+        if delivered >= _BYTES_MIN:
+            self._bytes_per_s_min = bytes_per_s / _SLOWDOWN_MAX
+        horizon_s = 2 * self._round_trip_s + _QUEUE_S
+        if took_s > horizon_s or bytes_per_s * horizon_s > self.size_bytes:
+            self.size_bytes = max(bytes_per_s * horizon_s, _BYTES_MIN)
+
+    def on_loss(self) -> None:
+        """Start again with small requests, after a request got no response."""
+        self.size_bytes = _BYTES_MIN
+        self._bytes_per_s_min = min(self._bytes_per_s_min, _SLOW_BYTES_PER_S)
