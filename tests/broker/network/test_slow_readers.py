@@ -62,7 +62,12 @@ class Site:
         create = CreateTopicsRequest(
             (NewTopic("t", PARTITIONS, 1, {"retention_ms": "-1"}),), WAIT_MS, False
         )
-        wait_until(lambda: not isinstance(self.writer.call(create), ErrorResponse), timeout_s=60)
+        wait_until(  # the port opens before the broker is ready
+            lambda: (
+                not isinstance(self.writer.call(create), ErrorResponse)
+                and not self.writer.fetch("t", 0).error
+            )
+        )
 
     def _connect(self):
         with suppress(ConnectionError):

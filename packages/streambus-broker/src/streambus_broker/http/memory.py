@@ -10,6 +10,7 @@ from starlette.requests import ClientDisconnect
 from streambus_broker.errors import RefusedError
 from streambus_broker.network.connection import restarts_timeout
 from streambus_broker.network.memory import Account
+from streambus_broker.network.send_queue import buffered_bytes
 from streambus_protocol import ErrorCode
 
 if TYPE_CHECKING:
@@ -36,11 +37,11 @@ class RequestMemory:
 
     def __init__(self, node: Node, scope: Scope, receive: Receive, send: Send) -> None:
         self._node = node
-        self._abort = scope["state"]["abort"]
+        self._transport = scope["state"]["transport"]
         self._address = scope["client"][0] if scope["client"] else ""
         self._receive, self._send = receive, send
         self._body_bytes = self._sent_count = 0
-        self.account = Account(node.server.memory, self._evict, lambda: self._sent_count)
+        self.account = Account(node.server.memory, self._evict, self._progress)
 
     async def read_body(self, bytes_max: int) -> bytes | None:
         """Read and charge the body; None if it has more than ``bytes_max``.
@@ -100,9 +101,12 @@ class RequestMemory:
         self.charge_body(0)
         self.account.close()
 
+    def _progress(self) -> int:
+        return self._sent_count * PIECE_BYTES - buffered_bytes(self._transport)
+
     def _evict(self, detail: str) -> None:
         self._node.server.count_close("slow_reader", detail, self._address)
-        self._abort()
+        self._transport.abort()
 
 
 def memory_of(scope: Scope) -> RequestMemory:

@@ -48,7 +48,7 @@ class HttpProtocol(BoundedProtocol):
         transport.set_write_buffer_limits(high=PIECE_BYTES // 2)
         limit_kernel_buffer(transport)
         self._opened_s = self.loop.time()
-        self.app_state = {**self.app_state, "abort": transport.abort}  # ASGI has no such message
+        self.app_state = {**self.app_state, "transport": transport}  # ASGI does not expose it
         limit, self.limit_concurrency = self.limit_concurrency, None  # uvicorn would reject probes
         if limit is None or len(self.connections) < limit:
             return

@@ -13,13 +13,14 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from streambus_broker.network.memory import SMALL_BYTES
+from streambus_protocol import unacknowledged_bytes
 
 if TYPE_CHECKING:
     import asyncio
 
     from streambus_broker.network.memory import Account
 
-_PIECE_BYTES_MAX = 256 * 1024
+_PIECE_BYTES_MAX = 1024 * 1024
 _HIDDEN_BYTES = 64 * 1024  # the limit of the socket's transport, below the TLS transport
 _KERNEL_BYTES_MIN, _KERNEL_BYTES_MAX = 64 * 1024, 64 * 1024 * 1024
 
@@ -32,6 +33,14 @@ def limit_kernel_buffer(transport: asyncio.Transport, size_bytes: int = _KERNEL_
     with suppress(OSError, AttributeError):  # not every platform has the option
         option = socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT
         transport.get_extra_info("socket").setsockopt(*option, size_bytes)
+
+
+def buffered_bytes(transport: asyncio.Transport) -> int:
+    """The bytes that a transport and the kernel report as not yet delivered."""
+    if transport.is_closing():
+        return 0
+    in_kernel = unacknowledged_bytes(transport.get_extra_info("socket"))
+    return transport.get_write_buffer_size() + in_kernel
 
 
 class SendQueue:
@@ -62,8 +71,8 @@ class SendQueue:
 
     @property
     def sent_bytes(self) -> int:
-        """Grows while the client reads."""
-        return self._fed_bytes - self._transport.get_write_buffer_size()
+        """Changes while the client reads."""
+        return self._fed_bytes - buffered_bytes(self._transport)
 
     @property
     def waiting_bytes(self) -> int:
