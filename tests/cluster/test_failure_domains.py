@@ -4,11 +4,13 @@ import asyncio
 
 import pytest
 
+from streambus_broker.recovery.plan import make_plan
 from streambus_broker.testing import SimulatedCluster
 from streambus_client import AsyncAdmin, AsyncProducer, TopicPartition
 from streambus_client.errors import ClientError
 from streambus_protocol import COORDINATION_TOPIC
 from streambus_storage.testing import SimulatedFileSystem
+from tests.recovery.support import survivor_on
 from tests.support.layouts import crowding, sites
 from tests.upgrades.releases import two_releases, upgraded
 
@@ -204,3 +206,18 @@ def test_an_upgraded_cluster_learns_its_hosts_and_repairs_itself():
 
     with two_releases(6):
         cluster.play(scenario)
+
+
+@pytest.mark.parametrize(
+    ("layout", "expected"), [("a b c a a b c", {1, 6, 7}), ("-1 -2 -3 -1 -1 -1 -1", {1})]
+)
+def test_a_recovery_chooses_voters_by_the_rule(layout, expected):
+    cluster = Racks(layout)
+
+    async def scenario(_admin):
+        for node in cluster.machines:
+            cluster.kill(node)
+        disks = (cluster.machines[node].disk for node in (1, 4, 5, 6, 7))
+        assert set(make_plan(survivor_on(e).survey for e in disks).membership.voters) == expected
+
+    cluster.play(scenario)

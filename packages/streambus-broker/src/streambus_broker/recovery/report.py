@@ -110,7 +110,7 @@ def _next_steps(plan: RecoveryPlan) -> Iterator[str]:
     state, count = plan.state, len(plan.surveys)
     yield f"start the recovered brokers ({_format_list(plan.surveys)}) with their usual flags"
     yield "restart all clients, and re-create the links that copy from this cluster"
-    if default_replication_factor(state) > count:
+    if default_replication_factor(state) > state.host_count(plan.surveys):
         yield (
             "to create topics before more brokers have joined:"
             " `streambus cluster settings -c default_replication_factor=-1`"
