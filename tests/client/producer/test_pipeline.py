@@ -228,6 +228,27 @@ def test_much_younger_batch_does_not_expire_with_its_predecessor():
     assert not young.outcome.error
 
 
+@pytest.mark.parametrize(
+    ("error", "failed_at"),
+    [(LOST, 99.0), (LOST, 100.0), (error_for(ErrorCode.NOT_AUTHENTICATED, "a:1", ""), 9.0)],
+    ids=["expires in the queue", "expires in flight", "fatal error of the connection"],
+)
+def test_written_successor_of_an_abandoned_batch_is_not_written_again(error, failed_at):
+    run = Run(delivery_timeout_ms=100_000)
+    for now in (0.0, 9.0):
+        run.now = now
+        run.submit(0, 60)
+        run.send(1)
+        run.serve(1, run.requests[1].pop()[1])
+    assert len(run.logs[0]) == 2
+    run.submit(0, 60)
+    run.pipelines[1].end_all(error)
+    run.pipelines[1].report(failed_at)
+    run.now = 100.0
+    run.finish()
+    assert run.logs[0] == [b"0000", b"0001", b"0002"]
+
+
 def test_unencodable_batch_does_not_renumber_its_predecessor():
     run = Run()
     first, second = run.submit(0, 60), run.submit(0, 60)

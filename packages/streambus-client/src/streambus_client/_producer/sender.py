@@ -90,6 +90,8 @@ _CONTENT_CODES = frozenset(
     }
 )
 """Refusals of a batch's content, which its earlier attempts must have met too."""
+_FAULT_CODES = frozenset({ErrorCode.INTERNAL, ErrorCode.STORAGE_FAILED})
+"""Failures of the broker, which may have written the batch first."""
 _PER_PARTITION_BYTES = 300
 """The most that one partition's name and framing add to a request."""
 
@@ -159,7 +161,7 @@ def _is_absent(batch: PendingBatch, error: ClientError) -> bool:
     """Whether an error proves that no attempt has written the batch."""
     if error.code in _CONTENT_CODES:
         return True
-    is_refusal = isinstance(error, BrokerError) and error.code != ErrorCode.INTERNAL
+    is_refusal = isinstance(error, BrokerError) and error.code not in _FAULT_CODES
     return is_refusal and not (error.retriable or batch.maybe_written or batch.last_error)
 
 
@@ -475,6 +477,8 @@ class Sender:
             self._accumulator.recall_successors(batch)
         if error.code == ErrorCode.FRAME_TOO_LARGE and self._shrink(call, batches, error, now):
             return []
+        for batch in batches:  # an error of the whole connection may follow the append
+            batch.maybe_written = True
         return self._retry_or_fail(batches, error, now)
 
     def _shrink(
