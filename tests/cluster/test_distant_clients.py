@@ -93,6 +93,20 @@ def test_large_record_crosses_a_slow_line_once():
     run(cluster, scenario, 0.03)
 
 
+def test_connection_is_not_idle_while_a_response_is_sent():
+    cluster = SimulatedCluster(1, brokers=1, idle_timeout_ms=20_000)
+
+    async def scenario(admin, producer):
+        await admin.create_topic("t")
+        for _ in range(2):
+            await producer.send("t", cluster.random.randbytes(900_000))
+        cluster.simulation.network.limit_bandwidth([(cluster.machines[1].name, CLIENT)], 50_000)
+        async with AsyncConsumer(cluster.address, "t", start=0, random=cluster.random) as consumer:
+            assert await consumer.poll(timeout=50)
+
+    run(cluster, scenario, 0.03)
+
+
 def test_request_between_brokers_times_out_only_on_silence():
     cluster = SimulatedCluster(1, brokers=1)
     host, network = cluster.machines[1].name, cluster.simulation.network

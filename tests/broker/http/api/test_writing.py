@@ -196,6 +196,16 @@ def test_bodies_are_limited_in_size_and_time():
         assert api.read("t") == []
 
 
+def test_slow_body_may_take_longer_than_the_frame_timeout():
+    def parts():
+        for _ in range(25):
+            time.sleep(0.1)
+            yield bytes(20_000)
+
+    with serving(frame_timeout_ms=2000) as (_, api):
+        assert api.post("t", parts(), BINARY)[0] == 200
+
+
 def test_unfinished_bodies_share_a_memory_limit_and_write_nothing():
     with serving(queued_bytes_max=2**20) as (_, api):
         with api.connect() as connection:

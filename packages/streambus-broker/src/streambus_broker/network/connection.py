@@ -153,6 +153,7 @@ class Connection(asyncio.Protocol):
         "_partial",
         "_send_queue",
         "_serving",
+        "_swept_bytes",
         "_write_paused",
         "account",
         "address",
@@ -223,6 +224,7 @@ class Connection(asyncio.Protocol):
         self._write_paused = False
         self._hold_count = 0
         self._burst_bytes = 0
+        self._swept_bytes = 0  # `_sent_bytes` at the last `has_sent_more`
         self._long_bursts = 0
         self._backlog: deque[Frame] = deque()
 
@@ -509,6 +511,11 @@ class Connection(asyncio.Protocol):
         """Pass all responses to the transport, which sends them before it closes."""
         if self._send_queue is not None:
             self._send_queue.feed(everything=True)
+
+    def has_sent_more(self) -> bool:
+        """Whether the client has read part of a long response since the last call."""
+        before, self._swept_bytes = self._swept_bytes, self._sent_bytes()
+        return self._swept_bytes > before
 
     def _sent_bytes(self) -> int:
         return 0 if self._send_queue is None else self._send_queue.sent_bytes

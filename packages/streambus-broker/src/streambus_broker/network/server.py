@@ -591,7 +591,9 @@ class DataServer:
             if index % _SWEEP_SLICE == _SWEEP_SLICE - 1:
                 await asyncio.sleep(0)
             awaits_decoder = self.is_over_budget(connection) and not self._exempt()
-            if connection.is_held or awaits_decoder:
+            if is_sending := connection.has_sent_more():
+                connection.last_active_tick = tick
+            if connection.is_held or awaits_decoder or (is_sending and connection.is_write_paused):
                 self._reset_timeouts(connection)
             began = connection.frame_began_tick
             if connection.ready and tick >= connection.expiry_tick:

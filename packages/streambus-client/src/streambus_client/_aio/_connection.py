@@ -357,7 +357,7 @@ class AsyncConnection:
         """Wait for a response or its timeout; close the connection if the request is abandoned."""
         waits, what = self._session.waits, f"a response from {self.name}"
         try:
-            while not reply.done:
+            while reply.response is None and reply.error is None:
                 with anyio.CancelScope(deadline=wait.check_at):
                     await reply.wait()
                 if reply.done or wait.has_expired(now := anyio.current_time(), self.transfer()):
