@@ -6,15 +6,19 @@ leader, so only that direction matters.
 - A leader that fewer than min_insync_replicas replicas reach cannot commit. It hands over to a
   proven in-sync replica that enough replicas reach. Without such a replica nothing changes, so
   leadership never alternates between brokers that cannot commit.
+- Transactions and queues need routes between coordinators and leaders. So one end of each broken
+  route hands over too, wherever another replica can commit.
 - A follower that does not reach its leader leaves the in-sync set, as far as `election` allows.
 """
 
 from __future__ import annotations
 
+from collections import Counter
 from typing import TYPE_CHECKING
 
 from streambus_broker.controller import election
 from streambus_broker.controller.state import MetadataDelta
+from streambus_protocol import COORDINATION_TOPIC
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable
@@ -30,7 +34,8 @@ Route = tuple[int, int]
 def hand_over(state: ClusterState, command: c.HandOver) -> MetadataDelta:
     """Apply this module's rules to every partition."""
     broken, electable, writable = set(command.broken), state.electable(), _writable(state)
-    targets = {target for _, target in broken}
+    avoided = avoided_leaders(state, broken)
+    targets = avoided | {target for _, target in broken}
 
     def change(placed: PartitionRef) -> PartitionRecord:
         record = placed.record
@@ -38,16 +43,29 @@ def hand_over(state: ClusterState, command: c.HandOver) -> MetadataDelta:
             return record
         minimum = state.min_in_sync(placed.topic, placed.number)
         viable = _viable_leaders(record, writable, broken, minimum)
-        if record.leader not in viable:
-            candidates = election.Electable(*map(viable.intersection, electable))
-            leader = election.choose_leader(record, candidates)
-            if leader == election.NO_LEADER:
-                return record
-            record = election.with_leader(record, leader)
+        for allowed in (viable - avoided, viable):
+            if record.leader in allowed:
+                break
+            candidates = election.Electable(*map(allowed.intersection, electable))
+            if (leader := election.choose_leader(record, candidates)) != election.NO_LEADER:
+                record = election.with_leader(record, leader)
+                break
+        else:
+            return record
         cut_off = [each for each in record.in_sync if (each, record.leader) in broken]
         return election.remove_followers_from_isr(record, cut_off, minimum)
 
     return MetadataDelta(state.map_partitions(change))
+
+
+def avoided_leaders(state: ClusterState, broken: Collection[Route]) -> set[int]:
+    """A few brokers without which all live brokers reach each other: a greedy vertex cover."""
+    avoided: set[int] = set()
+    if COORDINATION_TOPIC in state.topics:
+        routes = [each for each in broken if state.live_brokers.issuperset(each)]
+        while ends := Counter(end for each in routes if avoided.isdisjoint(each) for end in each):
+            avoided.add(max(sorted(ends), key=ends.__getitem__))
+    return avoided
 
 
 def better_controller(

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 
 from streambus_broker.controller import commands as c
 from streambus_broker.controller.common_time import UNKNOWN_MS
+from streambus_broker.controller.connectivity import avoided_leaders
 from streambus_broker.controller.failure_detector import FailureDetector
 from streambus_broker.controller.lease import ControllerLease
 from streambus_broker.controller.replication_growth import plan_factor_increases, plan_spreading
@@ -326,7 +327,7 @@ class ControllerService:
     async def _elect_preferred_leaders(self) -> None:
         """Move leadership back to the preferred leaders that are in sync and reachable again."""
         broken = self.partial_failures.broken_routes()
-        eligible = self._node.state.eligible_brokers
+        eligible = self._node.state.eligible_brokers - avoided_leaders(self._node.state, broken)
         due = tuple(
             (topic.name, number)
             for topic in self._node.state.topics.values()
