@@ -326,6 +326,8 @@ class BackgroundSender:
             raise
         if len(calls) > 1:
             exchange.receive(0.0)
+        elif not (call.is_urgent or call.has_ended):  # there is no backlog to send first
+            exchange.wait()
 
     def _throttle(self, waiter: threading.Lock, batch_count: int) -> None:
         """Wait for the request rate limiter, unless a caller is waiting for the batches."""
