@@ -45,3 +45,6 @@ class CoordinatorRuntime(Protocol):
 
     async def committed(self) -> None:
         """Wait until the current state is committed."""
+
+    def handle_truncations(self) -> None:
+        """Correct offsets and transactions, if partitions have lost records."""

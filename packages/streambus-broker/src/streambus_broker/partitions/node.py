@@ -170,7 +170,6 @@ class Node:
         self.clock_ms = environment.clock_ms
         self.unmocked_ms = environment.unmocked_ms
         self.steady_s = environment.steady_s or self.loop.time
-        self.session_clock = SessionClock(self.loop, lambda: self.closing)
         self.restart = environment.restart
         self.random = environment.random
         self.topics_logger = logger("topics")
@@ -202,6 +201,7 @@ class Node:
         self.listeners: tuple[AdvertisedListener, ...] = ()
         self.may_have_strays = True
         self.closing = self.rewind_failed = False
+        self.session_clock = SessionClock(self.loop, lambda: self.closing)
         self.leads_until_s = NEVER_S
         self.common_time = ClusterClock()
         self.changed_count = 0

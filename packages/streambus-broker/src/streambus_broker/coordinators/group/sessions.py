@@ -9,8 +9,8 @@ import math
 from typing import TYPE_CHECKING
 
 from streambus_broker.config.scoped import DEFAULT_GROUP_SETTINGS, GroupSettings
-from streambus_broker.coordinators.entries import SERVER_ASSIGNED, SHARE_KIND
-from streambus_protocol import NamedTuple
+from streambus_broker.coordinators.entries import SERVER_ASSIGNED
+from streambus_protocol import SHARE_KIND, NamedTuple
 
 if TYPE_CHECKING:
     from collections.abc import Callable

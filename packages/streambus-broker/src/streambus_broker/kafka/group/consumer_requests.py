@@ -9,6 +9,7 @@ Classic members can be in the group too: see `mixed`.
 from __future__ import annotations
 
 import contextlib
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 from streambus_broker.controller.acl_checks import is_allowed
@@ -33,7 +34,6 @@ from streambus_protocol import (
     ErrorCode,
     GroupHeartbeatRequest,
     GroupHeartbeatResponse,
-    NamedTuple,
 )
 from streambus_protocol.kafka import KafkaErrorCode
 from streambus_protocol.kafka.messages import consumer_group_describe, consumer_group_heartbeat
@@ -63,7 +63,8 @@ _CODES = {
 }
 
 
-class _Subscription(NamedTuple):
+@dataclass(frozen=True, slots=True)
+class _Subscription:
     """A member's topic names and regular expression. Equal subscriptions are resolved once."""
 
     groups: KafkaGroups
