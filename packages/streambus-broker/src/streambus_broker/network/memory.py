@@ -19,6 +19,7 @@ from __future__ import annotations
 
 import asyncio
 import sys
+from functools import cache
 from operator import attrgetter
 from typing import TYPE_CHECKING
 
@@ -34,6 +35,17 @@ _FAST_SHARE, _SLOW_SHARE = 16, 256
 """Under pressure, a fetch gets one in this many of the free bytes."""
 _WAKE_BYTES, _WAKE_S = 1024 * 1024, 0.005
 """One waiting reader is woken for this many free bytes, at this interval."""
+
+
+@cache
+def _malloc_trim() -> Callable[[int], object]:
+    """Find glibc's function that returns free pages to the system; elsewhere, a no-op."""
+    try:
+        import ctypes
+
+        return ctypes.CDLL(None).malloc_trim
+    except (ImportError, AttributeError, OSError, TypeError):
+        return int
 
 
 class Account:
@@ -155,6 +167,15 @@ class MemoryBudget:
         """The bytes that HTTP bodies may hold beside unfinished frames; half is left for copies."""
         return max(self.bytes_max - self.response_bytes - frame_bytes, self.bytes_max // 8) // 2
 
+    def trim(self) -> None:
+        """Under pressure, return the pages of freed responses to the system.
+
+        Otherwise they stay resident in the heap's gaps, and in the mostly unused 256 KiB that
+        uvloop allocates for each new TLS connection.
+        """
+        if self.is_tight:
+            _malloc_trim()(0)
+
     def grant(self, account: Account) -> int:
         """See `Account.room_bytes`."""
         room_bytes, borrows = self.fetch_bytes_max, False
@@ -250,6 +271,8 @@ class MemoryBudget:
             new[-1].is_fast = True
         if not self._is_waking:
             self._wake()
+        if waiting:
+            self.trim()
 
     def _evict_stalled(self, waiting_count: int) -> None:
         now = self._now

@@ -340,6 +340,8 @@ class DataServer:
             self._count_refusal(reason, arrival.address)
             return False
         arrival.exceeds = reason
+        if self.credentials is not None:
+            self.memory.trim()
         return True
 
     def frame_limit(self, connection: Connection) -> int:

@@ -136,7 +136,11 @@ async def _send_events(stream: EventStream, request: Request, send: Send) -> Non
     async def respond() -> None:
         headers = Headers(_STREAM_HEADERS).raw
         await send({"type": "http.response.start", "status": 200, "headers": headers})
-        await stream.run(emit)
+        try:
+            await stream.run(emit)
+        except asyncio.CancelledError as cancelled:
+            # The error ends in a reference cycle, where its frames would keep the unsent records.
+            raise cancelled.with_traceback(None) from None
         await emit(b"")
 
     async with anyio.create_task_group() as group:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING
 
+from starlette.background import BackgroundTask
 from starlette.responses import StreamingResponse
 
 from streambus_protocol import NamedTuple
@@ -34,7 +35,9 @@ class Download(NamedTuple):
             "Content-Disposition": f'attachment; filename="{self.name}"',
             "Content-Length": str(sum(map(len, self.parts))),
         }
-        return StreamingResponse(_chunks(self.parts), 200, {**headers, **more}, self.media_type)
+        parts = list(self.parts)
+        free = BackgroundTask(parts.clear)  # an interrupted response ends in a reference cycle
+        return StreamingResponse(_chunks(parts), 200, {**headers, **more}, self.media_type, free)
 
 
 async def _chunks(parts: Sequence[bytes]) -> AsyncIterator[bytes]:
