@@ -34,12 +34,12 @@ def unavailable_reason() -> str:
     return f"it needs {', '.join(absent)}" if absent else ""
 
 
-def enter(arguments: list[str]) -> int | None:
+def enter(arguments: list[str], module: str = "tests.chaos") -> int | None:
     """Run this program again inside of namespaces; None where this already is that run."""
     if os.environ.get(_INSIDE):
         return None
     command = ["unshare", "--net", "--mount", "--propagation", "private", "--"]
-    command += [sys.executable, "-m", "tests.chaos", *arguments]
+    command += [sys.executable, "-m", module, *arguments]
     inside = subprocess.Popen(command, env={**os.environ, _INSIDE: "1"})
     # Always forward the signal, even twice, and wait for the child's report.
     for each in (signal.SIGTERM, signal.SIGINT):
@@ -47,10 +47,16 @@ def enter(arguments: list[str]) -> int | None:
     return inside.wait()
 
 
-def _run(*command: str, stdin: str | None = None) -> None:
+def run(*command: str, stdin: str | None = None) -> None:
     done = subprocess.run(command, input=stdin, capture_output=True, text=True, check=False)
     if done.returncode:
         raise OSError(f"{' '.join(command)}: {done.stderr.strip()}")
+
+
+def isolate_namespace_names() -> None:
+    """Keep the names of ``ip netns`` private to this program."""
+    os.makedirs("/run/netns", exist_ok=True)
+    run("mount", "-t", "tmpfs", "none", "/run/netns")
 
 
 class Network:
@@ -62,23 +68,22 @@ class Network:
 
     def __init__(self, nodes: Iterable[int]) -> None:
         self.nodes = tuple(nodes)
-        os.makedirs("/run/netns", exist_ok=True)
-        _run("mount", "-t", "tmpfs", "none", "/run/netns")
-        _run("ip", "link", "set", "lo", "up")
-        _run("ip", "link", "add", "br0", "type", "bridge")
-        _run("ip", "address", "add", f"{HUB}/24", "dev", "br0")
-        _run("ip", "link", "set", "br0", "up")
+        isolate_namespace_names()
+        run("ip", "link", "set", "lo", "up")
+        run("ip", "link", "add", "br0", "type", "bridge")
+        run("ip", "address", "add", f"{HUB}/24", "dev", "br0")
+        run("ip", "link", "set", "br0", "up")
         for node in self.nodes:
             name, link = self._name(node), f"v{node}"
-            _run("ip", "netns", "add", name)
-            _run("ip", "link", "add", link, "type", "veth", "peer", "name", "eth0", "netns", name)
-            _run("ip", "link", "set", link, "master", "br0", "up")
+            run("ip", "netns", "add", name)
+            run("ip", "link", "add", link, "type", "veth", "peer", "name", "eth0", "netns", name)
+            run("ip", "link", "set", link, "master", "br0", "up")
             for words in (
                 f"address add {self.host(node)}/24 dev eth0",
                 "link set eth0 up",
                 "link set lo up",
             ):
-                _run("ip", "-n", name, *words.split())
+                run("ip", "-n", name, *words.split())
 
     @staticmethod
     def _name(node: int) -> str:
@@ -105,7 +110,7 @@ class Network:
             "table inet chaos {\n  chain incoming {\n"
             f"    type filter hook input priority 0;\n{rules}\n  }}\n}}\n"
         )
-        _run(*self.prefix(node), "nft", "-f", "-", stdin=table)
+        run(*self.prefix(node), "nft", "-f", "-", stdin=table)
 
     def part(self, group: Iterable[int], *, clients: bool) -> None:
         """Cut a group of brokers from the others in both directions.
@@ -126,4 +131,4 @@ class Network:
         """Let everything through again, at some brokers or at all."""
         for node in nodes or self.nodes:
             table = "table inet chaos\ndelete table inet chaos\n"
-            _run(*self.prefix(node), "nft", "-f", "-", stdin=table)
+            run(*self.prefix(node), "nft", "-f", "-", stdin=table)
