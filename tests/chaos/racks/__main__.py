@@ -1,4 +1,4 @@
-"""Lose each of three racks in turn and decommission a broker, under load from inside and outside."""
+"""Lose each of three racks in turn and decommission a broker, with clients inside and outside."""
 
 import argparse
 import itertools
