@@ -133,20 +133,24 @@ def kinds(raised):
 
 
 @simulated(brokers=1)
-async def test_a_late_handler_cannot_acknowledge_the_next_attempt(world):
-    await world.create()
-    await world.send(1)
+async def test_a_hung_handler_is_cancelled_until_its_attempts_are_used(world):
+    await world.create(attempts_max=3, retry_wait_ms=0)
+    await world.send(3)
+    events = []
 
     async def handle(record):
-        await asyncio.sleep(3 if current_attempt() == 1 else 1.5)
-        if current_attempt() == 1:
-            queue.reject(record)
+        if record.offset == 0:
+            events.append(current_attempt())
+            try:
+                await asyncio.Event().wait()
+            finally:
+                events.append("ended")
 
-    async with member(world, handler_timeout_ms=2000) as queue, queue.running(handle, workers=2):
-        await until(lambda: queue.health().state == "stalled")
-        await asyncio.sleep(5)
-        assert queue.health().unconfirmed == 1
-    assert (await world.status()).totals[:3] == (1, 0, 0)
+    async with member(world, handler_timeout_ms=2000) as queue, queue.running(handle):
+        await asyncio.sleep(10)
+        assert (queue.health().state, queue.health().unconfirmed) == ("reading", 0)
+    assert events == [1, "ended", 2, "ended", 3, "ended"]
+    assert (await world.status()).totals[:3] == (2, 0, 1)
 
 
 @simulated(brokers=1)

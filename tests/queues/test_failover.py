@@ -2,6 +2,7 @@
 
 import asyncio
 
+import anyio
 import pytest
 
 from streambus_broker.testing import Faults
@@ -82,19 +83,17 @@ async def test_state_larger_than_a_client_request_is_stored(world):
 
 
 @simulated()
-async def test_handlers_of_two_attempts_each_learn_that_their_commit_failed(world):
+async def test_handler_that_outlasts_all_attempts_learns_that_its_commit_failed(world):
     await world.send(1)
-    await world.create(retry_wait_ms=0)
-    attempts, outcomes = [], []
+    await world.create(retry_wait_ms=0, attempts_max=3)
+    outcomes = []
 
     async def handle(record):
-        attempts.append(queue.attempt(record))
-        if len(attempts) < 3:
-            await until(lambda: len(attempts) == 3)  # the first two have timed out
+        with anyio.CancelScope(shield=True):
+            await asyncio.sleep(5)
             queue.done(record)
             outcomes.extend(await asyncio.gather(queue.commit(), return_exceptions=True))
-        await until(lambda: len(outcomes) == 2)
 
     async with member_of(world, handler_timeout_ms=500) as queue, queue.running(handle, workers=3):
-        await until(lambda: len(outcomes) == 2, timeout_s=10)
-    assert list(map(type, outcomes)) == [AcknowledgeError] * 2
+        await until(lambda: outcomes, timeout_s=10)
+    assert list(map(type, outcomes)) == [AcknowledgeError]

@@ -16,6 +16,7 @@ from streambus_client._arguments import (
 from streambus_client._group.options import RunOptions
 from streambus_client._options import ClientOptions
 from streambus_client._queue.core import QueueOptions
+from streambus_client._queue.sigterm import stopping_on_sigterm
 from streambus_client._queue.tasks import ACCEPT, GROUP_BACKOFF, rejected, released
 from streambus_client._types import K, KeyValueGeneric, V
 
@@ -47,7 +48,7 @@ class AsyncQueueConsumer(AsyncHandlingClient, KeyValueGeneric[K, V]):
             undecodable record is logged and rejected.
         group: the queue's name. A missing queue is created, and starts at the earliest record.
         handler_timeout_ms: how long the lock of a started record is renewed. The record is then
-            released, and its handler's outcome is ignored.
+            released. A coroutine is cancelled; a thread continues, and may still accept it.
         request_timeout_ms: the longest silence during a request.
         connect_timeout_ms: the time limit for opening one connection.
         retry_backoff_ms: the initial delay after a failed request, doubled after each failure.
@@ -127,9 +128,12 @@ class AsyncQueueConsumer(AsyncHandlingClient, KeyValueGeneric[K, V]):
         acknowledge its records itself. Failed handlers, outages and limits do not end the run:
         they are logged, and ``health`` reports them.
 
+        In the main thread, SIGTERM acts like ``stop``, unless the program handles that signal.
+
         Args:
             handler: called with each record. A plain function runs in a thread.
-            workers: how many calls may be in progress.
+            workers: how many calls may be in progress. If all of them are threads that have
+                exceeded the handler timeout, one more may start.
             retry: replaces the group's backoff for this handler's errors, and rejects a record that
                 it does not retry. A lower ``attempts_max`` of the group wins, with a warning.
             on_error: called after each failed attempt with the handler's argument, the error and
@@ -147,7 +151,9 @@ class AsyncQueueConsumer(AsyncHandlingClient, KeyValueGeneric[K, V]):
         options = RunOptions(
             handler, workers, "none", retry, None, on_error, stop_timeout, batch_size, batch_wait_ms
         )
-        await self._serve(self._new_run(options))
+        run = self._new_run(options)
+        with stopping_on_sigterm(partial(self._stop_run, run)):
+            await self._serve(run)
 
     @overload
     def running(

@@ -29,7 +29,7 @@ from streambus_client.errors import ClientClosedError, DecodeError, InvalidArgum
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from streambus_client._queue.demand import Run
+    from streambus_client._queue.demand import Run, Worker
     from streambus_client._queue.leader import Outcome
     from streambus_client._queue.tasks import QueueTask
 
@@ -191,7 +191,7 @@ class AsyncHandlingClient(AsyncQueueClient, TypedReader):
         if self._closes_after_run:
             await self.close()
 
-    async def _work(self, run: Run) -> None:
+    async def _work(self, run: Run, worker: Worker) -> None:
         core, lock, clock = self._core, self._network.lock, self._session.clock
         signal, task = self._new_signal(), None
         ATTEMPT.set(1)  # Python caches the lookup of a context variable only if it is set
@@ -202,7 +202,10 @@ class AsyncHandlingClient(AsyncQueueClient, TypedReader):
                     acquire_contended(lock)
                 try:
                     now = clock()
-                    task = core.next_task(run, signal, task, now)
+                    if worker.is_overdue and task is not None:
+                        core.end_task(run, task, now)
+                        return
+                    worker.task = task = core.next_task(run, signal, task, now)
                 finally:
                     lock.release()
                 if task is not None:
@@ -219,7 +222,11 @@ class AsyncHandlingClient(AsyncQueueClient, TypedReader):
         except WorkerFailure as error:
             run.fail(error)
         finally:
-            self._stop_run(run)
+            if worker.is_overdue:
+                with lock:
+                    core.end_worker(run, worker)
+            else:
+                self._stop_run(run)
 
     async def _handle(self, run: Run, task: QueueTask) -> None:
         """Call the handler. The caller accepts the records that have no outcome afterwards."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import inspect
 import math
 from contextlib import suppress
+from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any
 
 import anyio
@@ -13,7 +14,7 @@ from streambus_client._aio._driver import AsyncClient
 from streambus_client._aio._primitives import resolve
 from streambus_client._aio._queue_network import QueueNetwork
 from streambus_client._aio._signal import Signal
-from streambus_client._queue.demand import Run
+from streambus_client._queue.demand import SPARE_WORKERS_MAX, Run, Worker
 from streambus_client.errors import ClientClosedError, OtherProcessError
 
 if TYPE_CHECKING:
@@ -26,6 +27,7 @@ if TYPE_CHECKING:
 
 _YIELD_INTERVAL_S = 0.002
 """A program that never awaits anything else must still let the locks be renewed."""
+_WORKER: ContextVar[Worker] = ContextVar("queue_worker")
 
 
 class AsyncQueueClient(AsyncClient):
@@ -74,14 +76,22 @@ class AsyncQueueClient(AsyncClient):
         return Run(options)
 
     async def _run_workers(
-        self, run: Run, work: Callable[[Run], Coroutine[Any, Any, None]]
+        self, run: Run, work: Callable[[Run, Worker], Coroutine[Any, Any, None]]
     ) -> None:
         """Run the workers until they must stop; cancel those that exceed the stop timeout."""
+
+        async def work_until_cancelled(worker: Worker) -> None:
+            _WORKER.set(worker)
+            with anyio.CancelScope() as scope:
+                worker.cancel = scope.cancel
+                await work(run, worker)
+
         async with anyio.create_task_group() as tasks:
-            for _ in range(run.options.workers):
-                tasks.start_soon(work, run)
             try:
-                await self._wait(lambda: run.stopping)
+                while not run.stopping:
+                    for worker in run.add_workers():
+                        tasks.start_soon(work_until_cancelled, worker)
+                    await self._wait(lambda: run.stopping or run.lacks_worker)
             finally:
                 with self._network.lock:
                     self._core.stop_workers(run)
@@ -120,12 +130,17 @@ def _as_async(function: Callable[..., Any], threads: int) -> Callable[..., Await
     """Wrap a callback. A plain one runs in a thread, so that it cannot stop the lock renewal."""
     if any(map(inspect.iscoroutinefunction, (function, type(function).__call__))):
         return lambda *arguments: resolve(function(*arguments))
-    limiter = anyio.CapacityLimiter(threads)
+    limiter = anyio.CapacityLimiter(threads + SPARE_WORKERS_MAX)
 
     async def call(*arguments: object) -> object:
-        result = await anyio.to_thread.run_sync(
-            function, *arguments, abandon_on_cancel=True, limiter=limiter
-        )
+        worker = _WORKER.get()
+        cancel, worker.cancel = worker.cancel, None  # the thread would continue, and may succeed
+        try:
+            result = await anyio.to_thread.run_sync(
+                function, *arguments, abandon_on_cancel=True, limiter=limiter
+            )
+        finally:
+            worker.cancel = cancel
         return await resolve(result)
 
     return call

@@ -19,6 +19,7 @@ from streambus_client._blocking._worker_loops import run_in_background
 from streambus_client._group.options import RunOptions
 from streambus_client._options import ClientOptions
 from streambus_client._queue.core import QueueOptions
+from streambus_client._queue.sigterm import stopping_on_sigterm
 from streambus_client._queue.tasks import ACCEPT, GROUP_BACKOFF, rejected, released
 from streambus_client._types import K, KeyValueGeneric, V
 
@@ -50,7 +51,7 @@ class QueueConsumer(HandlingClient, KeyValueGeneric[K, V]):
             undecodable record is logged and rejected.
         group: the queue's name. A missing queue is created, and starts at the earliest record.
         handler_timeout_ms: how long the lock of a started record is renewed. The record is then
-            released, and its handler's outcome is ignored.
+            released. A coroutine is cancelled; a thread continues, and may still accept it.
         request_timeout_ms: the longest silence during a request.
         connect_timeout_ms: the time limit for opening one connection.
         retry_backoff_ms: the initial delay after a failed request, doubled after each failure.
@@ -130,9 +131,12 @@ class QueueConsumer(HandlingClient, KeyValueGeneric[K, V]):
         acknowledge its records itself. Failed handlers, outages and limits do not end the run:
         they are logged, and ``health`` reports them.
 
+        In the main thread, SIGTERM acts like ``stop``, unless the program handles that signal.
+
         Args:
             handler: called with each record, from several threads.
-            workers: how many calls may be in progress.
+            workers: how many calls may be in progress. If all of them are threads that have
+                exceeded the handler timeout, one more may start.
             retry: replaces the group's backoff for this handler's errors, and rejects a record that
                 it does not retry. A lower ``attempts_max`` of the group wins, with a warning.
             on_error: called after each failed attempt with the handler's argument, the error and
@@ -150,7 +154,9 @@ class QueueConsumer(HandlingClient, KeyValueGeneric[K, V]):
         options = RunOptions(
             handler, workers, "none", retry, None, on_error, stop_timeout, batch_size, batch_wait_ms
         )
-        self._serve(self._new_run(options))
+        run = self._new_run(options)
+        with stopping_on_sigterm(partial(self._stop_run, run)):
+            self._serve(run)
 
     @overload
     def running(

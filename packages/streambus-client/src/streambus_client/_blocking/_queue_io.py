@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 import math
 import os
 import selectors
@@ -19,7 +20,7 @@ from streambus_client._blocking import _finalizers
 from streambus_client._blocking._driver import Client
 from streambus_client._blocking._signal import Signal, is_lock_owned
 from streambus_client._clock import monotonic
-from streambus_client._queue.demand import Run
+from streambus_client._queue.demand import Run, Worker
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -123,16 +124,20 @@ class QueueClient(Client):
             check_function("on_error", options.on_error)
         return Run(options)
 
-    def _run_workers(self, run: Run, work: Callable[[Run], None]) -> None:
+    def _run_workers(self, run: Run, work: Callable[[Run, Worker], None]) -> None:
         """Run the workers until they must stop; abandon those that exceed the stop timeout."""
-        threads = [
-            threading.Thread(target=work, args=(run,), name=f"streambus-worker-{n}", daemon=True)
-            for n in range(run.options.workers)
-        ]
+        threads: list[threading.Thread] = []
+        names = map("streambus-worker-{}".format, itertools.count())
         try:
-            for thread in threads:
-                thread.start()
-            self._wait(lambda: run.stopping)
+            while not run.stopping:
+                threads = [each for each in threads if each.is_alive()]
+                with self._network.lock:
+                    added = run.add_workers()
+                for worker in added:
+                    target = partial(work, run, worker)
+                    threads.append(threading.Thread(target=target, name=next(names), daemon=True))
+                    threads[-1].start()
+                self._wait(lambda: run.stopping or run.lacks_worker)
         finally:
             with self._network.lock:
                 self._core.stop_workers(run)

@@ -47,7 +47,7 @@ if TYPE_CHECKING:
     from streambus_client._group.options import OnError
     from streambus_client._group.retries import Retry
     from streambus_client._network.operations import Session
-    from streambus_client._queue.demand import Run, Waiter
+    from streambus_client._queue.demand import Run, Waiter, Worker
     from streambus_client._queue.leader import Exchange
 
 _LINGER_S = 0.025
@@ -145,6 +145,8 @@ class QueueCore:
             window.size = 0
         if now >= ledger.check_at:
             ledger.check(now)
+        if run is not None:
+            run.cancel_overdue(now - self._stalled_s)
         unstarted = ledger.unstarted_count
         is_starved = free is not None and unstarted < free
         if free is not None and self.membership.joined and unstarted <= free + window.size // 2:
@@ -268,6 +270,7 @@ class QueueCore:
         if self.run is not None:
             raise already_running_error()
         self.run, self._status.ended, self._window.size = run, None, 0
+        self.ledger.running = run.active
         if self.stopped:
             run.stopping = True
         self._wake()
@@ -365,6 +368,13 @@ class QueueCore:
         self._status.last_error = summary = f"{task}, attempt {attempt}: {reason}"
         return Verdict(action, attempt, f"failed to handle {summary}; {action.value}{when}")
 
+    def end_worker(self, run: Run, worker: Worker) -> None:
+        """Remove an overdue worker. If it was cancelled, the timeout has counted its attempt."""
+        run.workers.remove(worker)
+        if worker.task is not None and run.active.pop(worker.task, None) is not None:
+            self.ledger.finish(worker.task, RETURN)
+        self._wake()
+
     def stop_workers(self, run: Run) -> None:
         """Make each worker end after its current task."""
         run.stopping = True
@@ -375,7 +385,7 @@ class QueueCore:
     def end_run(self, run: Run) -> list[QueueTask]:
         """Return the unstarted records; release the unfinished tasks, and list them."""
         unfinished, run.active = [task for task in run.active if task.records], {}
-        self.run, self.stopped = None, False
+        self.run, self.stopped, self.ledger.running = None, False, ()
         for task in unfinished:
             self.ledger.finish(task, released("the handler did not finish before shutdown"))
         self.ledger.return_unstarted(lambda _: True)

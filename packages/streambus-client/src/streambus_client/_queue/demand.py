@@ -12,6 +12,8 @@ import math
 from typing import TYPE_CHECKING, Protocol
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from streambus_client._group.options import RunOptions
     from streambus_client._queue.tasks import QueueTask
 
@@ -23,6 +25,8 @@ HOLD_S = 0.2
 """A fetched record that has not started after this time goes back to the queue."""
 WINDOW_MAX = 2_500
 """A quarter of a native queue's default ``locks_max``."""
+SPARE_WORKERS_MAX = 32
+"""A thread cannot be cancelled, so this limits the threads that hung handlers leak."""
 
 
 class Window:
@@ -60,12 +64,30 @@ class Waiter(Protocol):
         """Wake the thread or task."""
 
 
+class Worker:
+    """A thread or task that calls the handler.
+
+    Attributes:
+        task: Its latest task.
+        cancel: Cancels it; None while the handler runs in a thread.
+        is_overdue: Whether the task has exceeded the handler timeout. The worker ends with it.
+    """
+
+    __slots__ = ("cancel", "is_overdue", "task")
+
+    def __init__(self) -> None:
+        self.task: QueueTask | None = None
+        self.cancel: Callable[[], None] | None = None
+        self.is_overdue = False
+
+
 class Run:
     """The workers of one ``run``.
 
     Attributes:
         options: The arguments of the run.
         batch_size: The most records in a task.
+        workers: The workers that have not ended.
         active: The start time of each task in progress.
         idle: The workers that wait for a task.
         stopping: Whether workers must begin no further task. It may be set without the lock.
@@ -77,6 +99,7 @@ class Run:
     def __init__(self, options: RunOptions) -> None:
         self.options = options
         self.batch_size = options.batch_size or 1
+        self.workers: list[Worker] = []
         self.active: dict[QueueTask, float] = {}
         self.idle: dict[Waiter, None] = {}
         self.stopping = False
@@ -86,7 +109,33 @@ class Run:
     @property
     def free_count(self) -> int:
         """How many records the workers could start now."""
-        return (self.options.workers - len(self.active)) * self.batch_size
+        return (len(self.workers) - len(self.active)) * self.batch_size
+
+    @property
+    def lacks_worker(self) -> bool:
+        """Whether another worker must start: there are too few, or all of them hang."""
+        spares = len(self.workers) - self.options.workers
+        return spares < 0 or (
+            spares < SPARE_WORKERS_MAX and all(each.is_overdue for each in self.workers)
+        )
+
+    def add_workers(self) -> list[Worker]:
+        """Register the workers that must start."""
+        count = len(self.workers)
+        while self.lacks_worker:
+            self.workers.append(Worker())
+        return self.workers[count:]
+
+    def cancel_overdue(self, until: float) -> None:
+        """Cancel the handlers that started up to a time, unless they have acknowledged in time."""
+        if next(iter(self.active.values()), math.inf) > until:
+            return
+        for worker in self.workers:
+            task = worker.task
+            if task and self.active.get(task, math.inf) <= until and task.has_lost_lock:
+                worker.is_overdue = True
+                if worker.cancel is not None:
+                    worker.cancel()
 
     def fail(self, error: BaseException) -> None:
         """End the run with an error; the first error wins."""

@@ -151,6 +151,7 @@ class Delivery:
         started: When the program received each unacknowledged record, by offset; oldest first.
         outcomes: The offsets whose acknowledgements are not sent yet.
         lost: Why the locks of started records have ended, by offset.
+        successors: The later deliveries of lost records whose handlers still run, by offset.
         failures: The failed acknowledgements that a handler's commit has to report, by offset.
             Handlers of several attempts at one record may run at the same time.
     """
@@ -166,6 +167,7 @@ class Delivery:
     started: dict[int, float] = field(default_factory=dict)
     outcomes: dict[Outcome, list[int]] = field(default_factory=dict)
     lost: dict[int, ClientError] = field(default_factory=dict)
+    successors: dict[int, Delivery] = field(default_factory=dict)
     failures: dict[int, ClientError] = field(default_factory=dict)
 
     def held(self) -> list[int]:

@@ -7,6 +7,7 @@ Rules:
     3. A record starts only while its lock is known to be valid.
     4. Locks are renewed until the record has an outcome, or the handler timeout releases it.
     5. Every outcome that the program chose is confirmed, or else logged and kept for ``commit``.
+    6. A record that returns while its handler still runs belongs to that handler.
 """
 
 from __future__ import annotations
@@ -58,6 +59,7 @@ class Ledger:
 
     Attributes:
         ready: The deliveries with unstarted records, the oldest first.
+        running: The tasks whose handlers are in progress.
         unsent: The deliveries with unsent outcomes.
         failures: The unconfirmed acknowledgements that no commit has reported yet.
         unconfirmed: How many acknowledgements have failed in total.
@@ -74,6 +76,7 @@ class Ledger:
         wake: Callable[[], None],
     ) -> None:
         self.ready: deque[Delivery] = deque()
+        self.running: Iterable[QueueTask] = ()
         self.unsent: dict[Delivery, None] = {}
         self.failures: dict[Position, ClientError] = {}
         self.unconfirmed = 0
@@ -123,13 +126,24 @@ class Ledger:
                     self._lose(owners[offset], "it was delivered again")
             owners.update(added)
             self._deliveries[delivery] = None
-            if records:
+            if self._lost and any(record[:3] in self._lost for record in records):
+                self._give_to_running(delivery, now)
+            if delivery.unstarted:
                 self.ready.append(delivery)
             if unreadable:
                 reason = f"cannot decode the batch of {where} at offset {unreadable[0]}: {problem}"
                 self._note(delivery, unreadable, rejected(reason))
                 self._count_failure(f"{reason}; rejecting {len(unreadable)} record(s)")
         self.check_at = min(self.check_at, now + self._check_pause_s)
+
+    def _give_to_running(self, delivery: Delivery, now: float) -> None:
+        fetched = {record.offset: record for record in delivery.unstarted}
+        for task in self.running:
+            for record, earlier in zip(task.records, task.deliveries, strict=False):
+                if (offset := record.offset) in earlier.lost and fetched.get(offset) == record:
+                    earlier.successors[offset], delivery.started[offset] = delivery, now
+                    del fetched[offset]
+        delivery.unstarted = deque(fetched.values())
 
     def take(self, count_max: int, now: float, *, is_mixed: bool = False) -> QueueTask | None:
         """Start the next records. Unless ``is_mixed``, they have the same topic and attempt."""
@@ -184,13 +198,13 @@ class Ledger:
             LockLostError: The program has not received the record, or has acknowledged it.
         """
         if caller and (own := caller.delivery_of(record)) and record[2] not in own.started:
-            if not self._fail_lost(record, own):
+            if not self._settle_lost(record, own, outcome):
                 raise _not_held_error(record)
-            return  # a late handler must not decide the record's next attempt
+            return
         try:
             delivery = self.delivery_of(record)
         except ClientError:
-            if not self._fail_lost(record, self._lost.get(record[:3])):
+            if not self._settle_lost(record, self._lost.get(record[:3]), outcome):
                 raise
         else:
             self._settle(delivery, record[2], outcome)
@@ -207,8 +221,8 @@ class Ledger:
                     offsets = delivery.outcomes.get(outcome) or self._note(delivery, (), outcome)
                 del delivery.owners[offset]
                 offsets.append(offset)
-            elif outcome is not RETURN:
-                self._fail_lost(record, delivery)
+            else:
+                self._settle_lost(record, delivery, outcome)
 
     def _settle(self, delivery: Delivery, offset: int, outcome: Outcome) -> None:
         del delivery.started[offset], delivery.owners[offset]
@@ -340,12 +354,17 @@ class Ledger:
         _remember(self._lost, {(*delivery.where, offset): delivery for offset in lost})
         return error
 
-    def _fail_lost(self, record: Record, delivery: Delivery | None) -> bool:
-        if delivery is None or record[2] not in delivery.lost:
+    def _settle_lost(self, record: Record, delivery: Delivery | None, outcome: Outcome) -> bool:
+        """Set the outcome of a record whose lock has ended; False if it already has one."""
+        if delivery is None or (error := delivery.lost.pop(offset := record[2], None)) is None:
             return False
-        if self._lost.get(record[:3]) is delivery:
+        latest = delivery.successors.get(offset, delivery)
+        if self._lost.get(record[:3]) in (delivery, latest):
             del self._lost[record[:3]]
-        self._add_failures(delivery, {record[:3]: delivery.lost.pop(record[2])})
+        if offset in latest.started:
+            self._settle(latest, offset, outcome)
+        elif outcome is not RETURN:
+            self._add_failures(delivery, {record[:3]: error})
         return True
 
     def fail(self, exchange: Exchange, error: ClientError) -> None:

@@ -73,12 +73,19 @@ class QueueTask:
             self._by_position = {own[:3]: delivery for own, delivery in pairs}
         return self._by_position.get(record[:3])
 
+    @property
+    def has_lost_lock(self) -> bool:
+        """Whether a record's lock has ended before the program chose its outcome."""
+        pairs = zip(self.records, self.deliveries, strict=False)  # `decode` takes no lock
+        return any(record.offset in delivery.lost for record, delivery in pairs)
+
     def take_failures(self) -> dict[tuple[str, int, int], ClientError]:
         """Return this task's failed acknowledgements, once."""
         return {
-            record[:3]: delivery.failures.pop(record.offset)
+            record[:3]: each.failures.pop(record.offset)
             for record, delivery in zip(self.records, self.deliveries, strict=True)
-            if record.offset in delivery.failures
+            for each in (delivery, delivery.successors.get(record.offset))
+            if each and record.offset in each.failures
         }
 
     def halves(self) -> list[QueueTask]:
