@@ -48,7 +48,7 @@ def broker(directory, node, rack):
 def streambus(words, check=True):
     """Run the command line from outside."""
     command = [str(Path(sys.executable).with_name("streambus")), *words.split()]
-    command += ["--brokers", address("outside", *NODES), "--output", "json"]
+    command += ["--brokers", address("outside", *NODES)]
     done = subprocess.run(
         [*Router.prefix("outside"), *command], capture_output=True, text=True, check=False
     )
@@ -57,7 +57,7 @@ def streambus(words, check=True):
 
 
 def health():
-    return json.loads(streambus("cluster health", check=False) or "{}")
+    return json.loads(streambus("cluster health -o json", check=False) or "{}")
 
 
 def wait_recovered():

@@ -47,8 +47,11 @@ def produce_kafka(bootstrap, topic, records, acknowledge, errors):
     def done(error, message):
         if error:
             errors.append(str(error))
-        else:
-            acknowledge(message.partition(), message.offset(), message.value())
+            return
+        # librdkafka reports no offset for a timed-out batch that a later acknowledgement implies.
+        # Each value is the offset at which it belongs.
+        offset = int(message.value()) if message.offset() is None else message.offset()
+        acknowledge(message.partition(), offset, message.value())
 
     producer = confluent_kafka.Producer(
         {"bootstrap.servers": bootstrap, "enable.idempotence": True, **SILENT_HOST_SETTINGS}

@@ -33,6 +33,7 @@ class Client(asyncio.Transport):
         super().__init__()
         self.connection = Connection(node.server)
         self.connection.transport = self
+        self.connection.first_bytes = None  # the handshake settles the protocol
         self.connection.complete_handshake()
         self.decoder, self.responses, self.sent = FrameDecoder(), {}, 0
 
