@@ -31,7 +31,7 @@ MUTANTS = [
         "index, due)", "index, due - 50)", "delivered before its due time",
     ),
     Mutant(
-        "backoff-halved", "queues.state", "QueueState._fail",
+        "backoff-halved", "queues.state", "QueueState._retry",
         "now_ms + wait_ms", "now_ms + wait_ms // 2", "retried before its due time",
     ),
     Mutant(

@@ -74,7 +74,7 @@ if TYPE_CHECKING:
         dead_letter_origin,
     )
     from streambus_client._group.options import ConsumerHealth
-    from streambus_client._group.retries import GiveUp, Retry, RetryAfter, current_attempt
+    from streambus_client._group.retries import GiveUp, Postpone, Retry, RetryAfter, current_attempt
     from streambus_client._health.assessment import assess_cluster
     from streambus_client._health.report import ClusterFacts, ClusterHealth, HealthProblem
     from streambus_client._producer.partitioners import partition_for_key
@@ -152,6 +152,7 @@ __all__ = [
     "PartitionInfo",
     "PartitionOffsets",
     "PartitionTrouble",
+    "Postpone",
     "Producer",
     "QueueConsumer",
     "QueueCounts",
@@ -204,6 +205,7 @@ _HOMES = {
     "Topic": "streambus_client._codecs.topic",
     "GiveUp": "streambus_client._group.retries",
     "Retry": "streambus_client._group.retries",
+    "Postpone": "streambus_client._group.retries",
     "RetryAfter": "streambus_client._group.retries",
     "current_attempt": "streambus_client._group.retries",
     "MemberInfo": "streambus_client._admin.groups",

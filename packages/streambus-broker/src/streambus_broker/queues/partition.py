@@ -326,7 +326,8 @@ class SharePartition:
             RefusedError: As for `check_acknowledgement`; nothing changed.
         """
         self.check_acknowledgement(owner, ack)
-        now_ms = self._context.failure_time_ms() if ack.type == AcknowledgeType.RELEASE else 0
+        waits = ack.type == AcknowledgeType.RELEASE or ack.delay_ms > 0
+        now_ms = self._context.failure_time_ms() if waits else 0
         self.state.acknowledge(ack, self._node.session_clock.now_s(), now_ms)
         self.wake()
 
@@ -335,7 +336,7 @@ class SharePartition:
 
         Without a lease, only the coordinator knows whether another leader has ended the locks.
         """
-        if ack.type in _UNSTORED and not self._node.is_lease_expired():
+        if ack.type in _UNSTORED and ack.delay_ms <= 0 and not self._node.is_lease_expired():
             return SUCCESS
         return self.writer.flush()
 

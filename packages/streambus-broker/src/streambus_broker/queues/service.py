@@ -140,7 +140,7 @@ class QueueService:
         results = () if session.is_closed else tuple(pending.results)
         has_suspects = session.holds_suspect or any(each.has_suspects for each in ready)
         return QueueFetchResponse(
-            0, settings.lock_duration_ms, settings.attempts_max, results, has_suspects
+            0, settings.lock_duration_ms, settings.attempts_max, results, has_suspects, True
         )
 
     async def acknowledge(

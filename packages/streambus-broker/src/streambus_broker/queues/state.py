@@ -172,11 +172,16 @@ class QueueState:
             for page in self.table.pages.values():
                 yield
                 untried = page.failures.count(0)
-                count = len(page.slots) - untried if were_tried else untried
+                count = (
+                    len(page.slots) - untried + page.states.count(BACKOFF)
+                    if were_tried
+                    else untried
+                )
                 if not count or page.states.count(DELAYED) == len(page.slots):
                     continue
                 for index, (state, key) in enumerate(zip(page.states, page.keys, strict=True)):
-                    if not key or bool(page.failures[index]) != were_tried:
+                    # A postponed record was tried, although it has no failure.
+                    if not key or (page.failures[index] > 0 or state == BACKOFF) != were_tried:
                         continue
                     if state == AVAILABLE:
                         self._activate(page, index)
@@ -300,7 +305,7 @@ class QueueState:
     def acknowledge(self, ack: Acknowledgement, now_s: float, now_ms: int) -> None:
         """Apply a well-formed acknowledgement that has passed `check_locks`.
 
-        Only a release uses ``now_ms``.
+        Only a release or a postponement uses ``now_ms``.
         """
         offsets, locks = range(ack.start, ack.stop), self._locks.remove(ack.start, ack.stop)
         if ack.type == AcknowledgeType.RENEW:
@@ -308,7 +313,8 @@ class QueueState:
                 self._lock(*lock[:4], now_s)
             return
         if ack.type == AcknowledgeType.RETURN:
-            self._return(offsets)
+            for page, index in self._find_all(offsets):
+                self._retry(page, index, max(ack.delay_ms, 0), now_ms)
             return
         if self._suspects:
             self._suspects.difference_update(offsets)
@@ -377,7 +383,12 @@ class QueueState:
                 self.finish_failed((offset,), has_letters=False)
             elif len(self._reasons) < 2 * FAILED_MAX:
                 self._reasons[offset] = reason[:_REASON_CHARACTERS_MAX]
-        elif wait_ms := backoff_ms(self.settings, failures) if delay_ms < 0 else delay_ms:
+        else:
+            wait_ms = backoff_ms(self.settings, failures) if delay_ms < 0 else delay_ms
+            self._retry(page, index, wait_ms, now_ms)
+
+    def _retry(self, page: Page, index: int, wait_ms: int, now_ms: int) -> None:
+        if wait_ms:
             self.table.set_state(page, index, BACKOFF)
             self.table.add_timer(page, index, now_ms + wait_ms + 1)  # now_ms is rounded down
         else:

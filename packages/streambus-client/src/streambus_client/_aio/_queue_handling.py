@@ -262,6 +262,8 @@ class AsyncHandlingClient(AsyncQueueClient, TypedReader):
                 return None
             verdict = self._core.on_failure(task, error, run)
         log_verdict(verdict, error)
+        if verdict.action is Action.POSTPONE:
+            return verdict.action
         if run is not None and (on_error := run.options.on_error) is not None:
             argument = records.copy() if run.options.batch_size else records[0]
             with logging_callback_errors():

@@ -119,6 +119,8 @@ class AsyncWorkerPool:
                 return False
             verdict = self.workers.on_failure(task, error)
         log_verdict(verdict, error)
+        if verdict.action is Action.POSTPONE:
+            return False
         if (on_error := self.workers.options.on_error) is not None:
             with logging_callback_errors():
                 check_result("on_error", await resolve(on_error(argument, error, verdict.attempt)))

@@ -20,7 +20,7 @@ from streambus_client._group.options import RunOptions
 from streambus_client._options import ClientOptions
 from streambus_client._queue.core import QueueOptions
 from streambus_client._queue.sigterm import stopping_on_sigterm
-from streambus_client._queue.tasks import ACCEPT, GROUP_BACKOFF, rejected, released
+from streambus_client._queue.tasks import ACCEPT, GROUP_BACKOFF, postponed, rejected, released
 from streambus_client._types import K, KeyValueGeneric, V
 
 if TYPE_CHECKING:
@@ -127,9 +127,10 @@ class QueueConsumer(HandlingClient, KeyValueGeneric[K, V]):
     ) -> None:
         """Handle records until ``stop``. Returning accepts a record, and raising releases it.
 
-        ``GiveUp`` rejects the record, and ``RetryAfter`` chooses its delay. A handler may also
-        acknowledge its records itself. Failed handlers, outages and limits do not end the run:
-        they are logged, and ``health`` reports them.
+        ``GiveUp`` rejects the record, ``RetryAfter`` chooses its delay, and ``Postpone`` delays it
+        without using an attempt. A handler may also acknowledge its records itself. Failed
+        handlers, outages and limits do not end the run: they are logged, and ``health`` reports
+        them.
 
         In the main thread, SIGTERM acts like ``stop``, unless the program handles that signal.
 
@@ -275,6 +276,16 @@ class QueueConsumer(HandlingClient, KeyValueGeneric[K, V]):
         if delay_ms is not None:
             delay_ms = validate_duration("delay_ms", delay_ms, zero=True)
         self._acknowledge(record, released(reason, GROUP_BACKOFF if delay_ms is None else delay_ms))
+
+    def postpone(self, record: Record[Any, Any], *, delay_ms: float) -> None:
+        """Have a record delivered again after ``delay_ms``, without using an attempt.
+
+        If the delay exceeds the topic's retention, the attempt fails, and ``commit`` reports that.
+
+        Raises:
+            LockLostError: as for ``done``.
+        """
+        self._acknowledge(record, postponed(validate_duration("delay_ms", delay_ms, zero=True)))
 
     def reject(self, record: Record[Any, Any], *, reason: str | None = None) -> None:
         """Fail a record without further attempts; ``reason`` is the error text of its dead letter.

@@ -9,7 +9,7 @@ from __future__ import annotations
 from enum import IntEnum
 
 from streambus_client import errors
-from streambus_client._group.retries import GiveUp, Retry, RetryAfter
+from streambus_client._group.retries import GiveUp, Postpone, Retry, RetryAfter
 from streambus_client._producer.transactions import can_redeliver
 from streambus_protocol import ErrorCode
 
@@ -52,7 +52,7 @@ def cause_of(error: BaseException, retry: Retry | None) -> Cause:
     cause, pending, seen = Cause.RECORD, [error], set[int]()
     while pending:
         each = pending.pop()
-        if id(each) in seen or isinstance(each, GiveUp | RetryAfter):
+        if id(each) in seen or isinstance(each, GiveUp | RetryAfter | Postpone):
             continue
         seen.add(id(each))
         if can_redeliver(each):

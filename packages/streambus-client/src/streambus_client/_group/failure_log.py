@@ -20,6 +20,8 @@ def log_verdict(verdict: Verdict, error: Exception) -> None:
     """Log a failed attempt. Only a dead letter has a traceback: `log_failed_run` logs its own."""
     if verdict.action in (Action.DEAD_LETTER, Action.GIVE_UP):
         _log.error("%s", verdict.message, exc_info=error)
+    elif verdict.action is Action.POSTPONE:
+        _log.debug("%s", verdict.message)
     else:
         _log.warning("%s", verdict.message)
 

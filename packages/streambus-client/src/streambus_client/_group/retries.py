@@ -29,21 +29,43 @@ class GiveUp(Exception):  # noqa: N818 - an instruction, like StopIteration
 class RetryAfter(Exception):  # noqa: N818 - an instruction, like StopIteration
     """Raise this in a handler to choose the delay before its record is retried.
 
-    It counts as a failed attempt. Without a ``Retry`` policy, the limit is five attempts, or a
-    queue's ``attempts_max``.
+    It counts as a failed attempt, unlike ``Postpone``. Without a ``Retry`` policy, the limit is
+    five attempts, or a queue's ``attempts_max``.
 
     Attributes:
         seconds: the delay, 0 or more. ``Retry.wait_ms_max`` does not limit it.
     """
 
     def __init__(self, seconds: float) -> None:
-        self.seconds = validate_duration("seconds", seconds, zero=True)
-        if self.seconds == math.inf:
-            raise InvalidArgumentError("seconds", "is infinite; raise GiveUp instead")
+        self.seconds = _validate_delay(seconds)
         super().__init__(self.seconds)
 
     def __str__(self) -> str:
         return f"the handler asked for a retry after {self.seconds:g} s"
+
+
+class Postpone(Exception):  # noqa: N818 - an instruction, like StopIteration
+    """Raise this in a handler to get its record again later, without using an attempt.
+
+    It is no failure: ``on_error`` is not called, and no limit applies but the topic's retention.
+    The record keeps its place in the order of its key.
+
+    Attributes:
+        seconds: the delay, 0 or more.
+    """
+
+    def __init__(self, seconds: float) -> None:
+        self.seconds = _validate_delay(seconds)
+        super().__init__(self.seconds)
+
+    def __str__(self) -> str:
+        return f"the handler postponed its record by {self.seconds:g} s"
+
+
+def _validate_delay(seconds: float) -> float:
+    if (seconds := validate_duration("seconds", seconds, zero=True)) == math.inf:
+        raise InvalidArgumentError("seconds", "is infinite; raise GiveUp instead")
+    return seconds
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,12 +106,20 @@ class Retry:
 _ONLY_ON_REQUEST = Retry(on=())
 
 
+def postponement_s(error: BaseException) -> float | None:
+    """The delay of a `Postpone`, or of an exception group that has nothing else; otherwise None."""
+    if isinstance(error, ExceptionGroup):
+        delays = [postponement_s(each) for each in error.exceptions]
+        return None if None in delays else max(delay or 0.0 for delay in delays)
+    return error.seconds if isinstance(error, Postpone) else None
+
+
 def retry_delay_s(retry: Retry | None, error: BaseException, attempt: int) -> float | None:
     """The seconds to wait after the failure of an attempt (counted from 1); None to give up."""
     retry = retry or _ONLY_ON_REQUEST
     if attempt >= retry.attempts or isinstance(error, GiveUp | DecodeError):
         return None
-    if isinstance(error, RetryAfter):
+    if isinstance(error, RetryAfter | Postpone):
         return error.seconds
     if isinstance(error, ExceptionGroup):
         delays = [retry_delay_s(retry, each, attempt) for each in error.exceptions]

@@ -27,7 +27,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from streambus_client._group.causes import OUTAGE_WAIT_S, Cause, cause_of
 from streambus_client._group.health import describe_error
-from streambus_client._group.retries import retry_delay_s
+from streambus_client._group.retries import postponement_s, retry_delay_s
 from streambus_client.errors import InvalidArgumentError
 
 if TYPE_CHECKING:
@@ -92,6 +92,7 @@ class Action(Enum):
 
     RETRY = "retrying"
     WAIT = "not counting the attempt, and retrying"
+    POSTPONE = "postponed"
     SPLIT = "splitting the batch"
     DEAD_LETTER = "writing a dead letter"
     GIVE_UP = "giving up"
@@ -256,12 +257,14 @@ class Workers:
 
     def on_failure(self, task: Task, error: Exception) -> Verdict:
         """Decide what follows a failed attempt. A retry is scheduled by `reschedule`."""
+        if (delay_s := postponement_s(error)) is not None:
+            self._delays_s[task] = delay_s
+            return Verdict(Action.POSTPONE, task.failures + 1, f"{task}: {error}")
         retry, dead_letters = self.options.retry, self.options.dead_letters
         attempt, cause = task.failures + 1, cause_of(error, retry)
         summary = f"{task}, attempt {attempt}: {describe_error(error)}"
         self._status.failures += 1
         self._status.last_error = summary
-        delay_s = None
         if cause is Cause.RECORD:
             task.failures, delay_s = attempt, retry_delay_s(retry, error, attempt)
         if delay_s is not None:

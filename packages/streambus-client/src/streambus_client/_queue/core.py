@@ -17,6 +17,7 @@ from streambus_client._group.causes import Cause, cause_of
 from streambus_client._group.hazards import Hazards
 from streambus_client._group.health import HandlerStatus, describe_error
 from streambus_client._group.options import NAME_CHARACTERS_MAX, ConsumerHealth, check_name
+from streambus_client._group.retries import postponement_s
 from streambus_client._group.workers import Action, Verdict, already_running_error
 from streambus_client._queue.demand import HOLD_S, WINDOW_MAX, Polls, Window
 from streambus_client._queue.fetcher import QueueFetcher
@@ -28,6 +29,7 @@ from streambus_client._queue.tasks import (
     RETURN,
     QueueTask,
     outcome_of,
+    postponed,
     released,
 )
 from streambus_client._types import TopicPartition
@@ -349,6 +351,9 @@ class QueueCore:
         A batch without a further attempt must be split instead, so that only its bad records fail.
         """
         attempt, retry = task.deliveries[0].attempt, run.options.retry if run else None
+        if (delay_s := postponement_s(error)) is not None:
+            self.ledger.finish(task, postponed(delay_s * 1000))
+            return Verdict(Action.POSTPONE, attempt, f"{task}: {error}")
         kind, delay_ms, reason = outcome = outcome_of(error, attempt, retry)
         action, when = (
             Action.RETRY,

@@ -12,6 +12,7 @@ from streambus_client._consumer.open_batch import OpenBatch
 from streambus_client._types import TopicPartition
 from streambus_protocol import (
     Acknowledgement,
+    AcknowledgeType,
     SilenceTimer,
     Transfer,
     decode_columns,
@@ -65,6 +66,7 @@ class Leader:
         in_flight: The requests without a response, the oldest first.
         fetch: The fetch among them.
         fetch_at: The earliest time for the next fetch.
+        spares_attempts: Whether the broker can postpone records, and take abandoned ones.
         has_backlog: Whether the last fetch returned records.
         started_at: When the program last started a record from this connection.
         reads: `Transfer.reads` of the connection, which the I/O layer keeps current.
@@ -82,6 +84,7 @@ class Leader:
     in_flight: dict[Exchange, None] = field(default_factory=dict)
     fetch: Exchange | None = None
     fetch_at: float = -math.inf
+    spares_attempts: bool = True
     has_backlog: bool = False
     started_at: float = -math.inf
     reads: int = 0
@@ -176,7 +179,10 @@ class Delivery:
 
     def acknowledgements(self) -> Iterator[Acknowledgement]:
         """The unsent outcomes, with consecutive offsets merged."""
-        for (kind, delay_ms, reason), offsets in self.outcomes.items():
+        for outcome, offsets in self.outcomes.items():
+            kind, delay_ms, reason = outcome
+            if delay_ms != -1 and not self.leader.spares_attempts:
+                kind, delay_ms = int(AcknowledgeType.RELEASE), max(delay_ms, -1)
             for start, stop in _ranges(offsets):
                 yield Acknowledgement(
                     *self.where, start, stop, kind, self.attempt, delay_ms, reason

@@ -298,7 +298,7 @@ class Ledger:
         ]
         for delivery in due:
             for ack in delivery.acknowledgements():
-                key = delivery.leader, ack.type in _UNSTORED
+                key = delivery.leader, not _is_stored(ack)
                 requests.setdefault(key, []).append((ack, delivery))
         for (leader, _), items in requests.items():
             for first in range(0, len(items), _REQUEST_RANGES_MAX):
@@ -404,13 +404,17 @@ def acknowledgements_of(exchange: Exchange) -> tuple[Acknowledgement, ...]:
 
 
 def positions_of(acks: Iterable[Acknowledgement]) -> list[Position]:
-    """The records that acknowledgements accept, release or reject."""
+    """The records that acknowledgements accept, release, reject or postpone."""
     return [
         (ack.topic, ack.partition, offset)
         for ack in acks
-        if ack.type not in _UNSTORED
+        if _is_stored(ack)
         for offset in range(ack.start, ack.stop)
     ]
+
+
+def _is_stored(ack: Acknowledgement) -> bool:
+    return ack.type not in _UNSTORED or ack.delay_ms > 0
 
 
 def _not_held_error(record: Record) -> ClientError:

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 from streambus_client._arguments import INT_32_MAX, INT_64_MAX
 from streambus_client._group.health import describe_error
-from streambus_client._group.retries import Retry, RetryAfter, retry_delay_s
+from streambus_client._group.retries import Postpone, Retry, RetryAfter, retry_delay_s
 from streambus_client.errors import ClientError, DecodeError, InvalidArgumentError
 from streambus_protocol import AcknowledgeType
 
@@ -30,6 +30,11 @@ def released(reason: str | None, delay_ms: float = GROUP_BACKOFF) -> Outcome:
     return int(AcknowledgeType.RELEASE), math.ceil(min(delay_ms, INT_64_MAX)), _encodable(reason)
 
 
+def postponed(delay_ms: float) -> Outcome:
+    """The outcome that delivers a record again later, in the same attempt."""
+    return RETURN[0], math.ceil(min(max(delay_ms, 1), INT_64_MAX)), None
+
+
 def rejected(reason: str | None) -> Outcome:
     """The outcome that ends a record's attempts."""
     return int(AcknowledgeType.REJECT), GROUP_BACKOFF, _encodable(reason)
@@ -46,7 +51,7 @@ def outcome_of(error: Exception, attempt: int, retry: Retry | None) -> Outcome:
     reason, delay_s = describe_error(error), retry_delay_s(retry or _UNLIMITED, error, attempt)
     if delay_s is None:
         return rejected(reason)
-    if retry is None and ExceptionGroup("", [error]).subgroup(RetryAfter) is None:
+    if retry is None and ExceptionGroup("", [error]).subgroup((RetryAfter, Postpone)) is None:
         return released(reason)
     return released(reason, delay_s * 1000)
 

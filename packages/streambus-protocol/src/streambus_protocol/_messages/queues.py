@@ -31,7 +31,7 @@ class AcknowledgeType(IntEnum):
     RENEW = 4
     """Restart the lock duration."""
     RETURN = 5
-    """The records were not started: make them available without counting an attempt."""
+    """Make the records available without counting an attempt; a delay postpones them."""
 
 
 class QueuePartition(NamedTuple):
@@ -94,7 +94,8 @@ class QueueFetchResponse(NamedTuple):
 
     The locks expire after ``lock_ms``. A record that fails in attempt ``attempts_max`` is not
     retried. QUEUE_LIMIT_REACHED is reported only when the wait ends without records.
-    ``has_suspects``: the session holds a suspect, or one is available.
+    ``has_suspects``: the session holds a suspect, or one is available. ``spares_attempts``: the
+    broker honours the delay of a return.
     """
 
     throttle_ms: UInt32
@@ -102,14 +103,15 @@ class QueueFetchResponse(NamedTuple):
     attempts_max: UInt16
     partitions: tuple[AcquiredPartition, ...]
     has_suspects: Annotated[bool, Since(1)] = False
+    spares_attempts: Annotated[bool, Since(1)] = False
 
 
 class Acknowledgement(NamedTuple):
     """An `AcknowledgeType` for the records from ``start`` up to ``stop``; all or none take effect.
 
     ``attempt``: the attempt that the records were delivered with; 0 for any. ``delay_ms``: for a
-    release, the time until the retry; -1 for the group's backoff. ``reason``: for a release or a
-    rejection, the error text of the dead letter.
+    release, the time until the retry; -1 for the group's backoff. For a return, the time until the
+    next delivery. ``reason``: for a release or a rejection, the error text of the dead letter.
     """
 
     topic: str
