@@ -25,6 +25,10 @@ BUILT_IN = {
         "streambus_client._cli.commands.group:app",
         "Manage consumer groups and queues.",
     ),
+    "worker": (
+        "streambus_client._cli.commands.worker:worker",
+        "Run a handler for a queue or consumer group, in several processes.",
+    ),
     "transaction": (
         "streambus_client._cli.commands.transaction:app",
         "List, describe and abort transactions.",

@@ -1,0 +1,180 @@
+"""``streambus worker``: runs a handler for a queue or a consumer group, in child processes."""
+
+import asyncio
+import math
+import os
+from contextlib import suppress
+from enum import StrEnum
+from functools import partial
+from typing import Annotated, Any
+
+import typer
+
+from streambus_client import AsyncConsumer, AsyncQueueConsumer, Retry
+from streambus_client._addresses import Address, parse_addresses
+from streambus_client._cli._options import DEFAULT_BROKERS, Brokers
+from streambus_client._cli._profile import profile
+from streambus_client._cli._runner import ExitCode, print_message
+from streambus_client._group.options import WORKERS_MAX
+from streambus_client._worker.limits import Limits
+from streambus_client._worker.messages import Setup
+from streambus_client._worker.pool import START_ATTEMPTS, StartError
+from streambus_client._worker.service import Service, is_expected, log_to_stderr
+from streambus_client.errors import ClientError
+from streambus_client.inputs import options
+
+
+class _Order(StrEnum):
+    by_key = "key"
+    by_partition = "partition"
+    none = "none"
+
+
+class _Start(StrEnum):
+    earliest = "start"
+    latest = "end"
+
+
+def _seconds(text: str, minimum: float = 0.001) -> Any:
+    return typer.Option(parser=options.seconds(minimum), metavar="SECONDS", help=text)
+
+
+def _size(text: str) -> Any:
+    def parse(value: str) -> int:
+        if (size := options.size(value)) < 4 << 20:  # Celery counts its limit in KiB
+            raise typer.BadParameter(f"{value!r} is below 4 MiB; write a size such as 500MiB")
+        return size
+
+    return typer.Option(parser=parse, metavar="SIZE", help=text)
+
+
+def _count(text: str, maximum: int | None = None) -> Any:
+    return typer.Option(min=1, max=maximum, metavar="N", help=text)
+
+
+def worker(
+    handler: Annotated[
+        str, typer.Argument(metavar="MODULE:HANDLER", help="A plain or async function.")
+    ],
+    topic: Annotated[
+        list[str],
+        typer.Option(
+            "--topic",
+            "-t",
+            metavar="TOPIC",
+            help="A name, or MODULE:NAME of a typed Topic; repeatable.",
+        ),
+    ],
+    queue: Annotated[str | None, typer.Option(metavar="NAME", help="The queue to join.")] = None,
+    group: Annotated[
+        str | None,
+        typer.Option("--group", "-g", metavar="NAME", help="The consumer group to join."),
+    ] = None,
+    processes: Annotated[int | None, _count("Jobs to run at once. [CPUs]", WORKERS_MAX)] = None,
+    time_limit: Annotated[float, _seconds("Kill a job that runs longer.")] = 600,
+    memory_limit: Annotated[int | None, _size("Kill a job that adds more memory.")] = None,
+    child_memory_max: Annotated[
+        int | None, _size("Replace a larger process after its job.")
+    ] = None,
+    child_jobs_max: Annotated[int | None, _count("Replace a process after N jobs.")] = None,
+    start_timeout: Annotated[float, _seconds("Time for importing the handler.")] = 120,
+    stop_timeout: Annotated[float, _seconds("Time for running jobs after SIGTERM.", 0)] = 20,
+    batch_size: Annotated[int | None, _count("Pass lists of up to N records.")] = None,
+    batch_wait: Annotated[float, _seconds("Time for a batch to fill.", 0)] = 0,
+    http: Annotated[
+        str | None, typer.Option(metavar="[HOST:]PORT", help="Serve health and metrics.")
+    ] = None,
+    attempts: Annotated[int | None, _count("Group: attempts for each record. [5]")] = None,
+    backoff: Annotated[float | None, _seconds("Group: the first retry's delay. [0.1]")] = None,
+    dead_letters: Annotated[
+        str | None, typer.Option(metavar="TOPIC", help="Group: copy failed records to this topic.")
+    ] = None,
+    order: Annotated[
+        _Order | None,
+        typer.Option(metavar="key|partition|none", help="Group: the scope of ordering. [key]"),
+    ] = None,
+    start: Annotated[
+        _Start | None,
+        typer.Option("--from", metavar="start|end", help="Group: where a new one begins. [start]"),
+    ] = None,
+    brokers: Brokers = DEFAULT_BROKERS,
+) -> int:
+    """Run a handler for a queue or a consumer group, in several processes, until SIGTERM."""
+    limits = Limits(start_timeout, time_limit, memory_limit, child_jobs_max, child_memory_max)
+    _check_platform(limits)
+    for reference in (handler, *(each for each in topic if ":" in each)):
+        _check_reference(reference)
+    if (queue is None) == (group is None):
+        raise typer.BadParameter("pass either --queue NAME or --group NAME")
+    if batch_wait and batch_size is None:
+        raise typer.BadParameter("--batch-wait requires --batch-size")
+    arguments: dict[str, Any] = {
+        "stop_timeout": stop_timeout,
+        "batch_size": batch_size,
+        "batch_wait_ms": batch_wait * 1000,
+    }
+    client: dict[str, Any] = {
+        "client_id": "streambus-worker",
+        "security": profile(),
+        # The pool enforces the time limit, which excludes a job's wait for a new child.
+        "handler_timeout_ms": (time_limit + START_ATTEMPTS * (start_timeout + 10)) * 1000,
+    }
+    connect: Any
+    if queue is None:
+        begin: Any = (start or _Start.earliest).name
+        connect = partial(AsyncConsumer, brokers, group=group, start=begin, **client)
+        wait_ms = (backoff or 0.1) * 1000
+        arguments["retry"] = Retry(attempts or 5, wait_ms, max(wait_ms, 30_000))
+        arguments |= {"dead_letters": dead_letters, "order": (order or _Order.by_key).value}
+    elif any(each is not None for each in (attempts, backoff, dead_letters, order, start)):
+        raise typer.BadParameter(
+            "a queue stores its attempts, backoff, dead letters, order and start;"
+            " set them with `streambus group create`"
+        )
+    else:
+        connect = partial(AsyncQueueConsumer, brokers, group=queue, **client)
+    address = None if http is None else _parse_http(http)
+    service = Service(Setup(handler, tuple(topic), brokers), processes or _cpu_count(), limits)
+    log_to_stderr()
+    try:
+        asyncio.run(service.run(connect, arguments, address))
+    except Exception as error:
+        if isinstance(error, ClientError) or not is_expected(error):
+            raise
+        kind = "" if isinstance(error, StartError) else f"stopped by {type(error).__name__}: "
+        print_message(f"{kind}{error}")
+        return ExitCode.FAILED
+    return ExitCode.OK
+
+
+def _check_platform(limits: Limits) -> None:
+    if not hasattr(os, "killpg"):
+        raise ClientError("worker needs Linux or macOS; use WSL, a container or QueueConsumer.run")
+    if limits.needs_memory and not os.path.exists("/proc/self/statm"):
+        raise typer.BadParameter("--memory-limit and --child-memory-max need Linux")
+
+
+def _check_reference(text: str) -> None:
+    module, _, name = text.partition(":")
+    parts = f"{module.replace('-', '_')}.{name}".split(".")
+    if module.endswith(".py") or not all(each.isidentifier() for each in parts):
+        raise typer.BadParameter(f"{text!r} is not MODULE:NAME, such as shop.tasks:send_mail")
+
+
+def _parse_http(text: str) -> Address:
+    try:
+        (address,) = parse_addresses(text if ":" in text else f"127.0.0.1:{text}")
+    except ValueError as error:
+        raise typer.BadParameter(
+            f"{text!r} is not PORT or HOST:PORT", param_hint="--http"
+        ) from error
+    return address
+
+
+def _cpu_count() -> int:
+    """The usable CPUs. A container sees all those of its host, so its quota counts too."""
+    count = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count()
+    with suppress(OSError, ValueError), open("/sys/fs/cgroup/cpu.max", "rb") as file:
+        quota, period = map(int, file.read().split())
+        count = min(count or 1, math.ceil(quota / period))
+    return min(count or 1, WORKERS_MAX)

@@ -1,0 +1,14 @@
+"""``streambus worker``: a consumer whose handler runs in child processes.
+
+The parent (`service`) is an ordinary async consumer. Its handler is the `pool`, which passes each
+job to an idle `process`, and raises a copy of the error that the `child` reports. So retries,
+ordering, locks and dead letters follow the rules of ``run``.
+
+Rules:
+    1. The parent runs no code of the application: no import, no codec, no unpickling hook.
+    2. A child has one job at a time, so its death has one possible culprit.
+    3. A child leads a process group, which is killed when the child or the parent ends.
+
+The pools of ``concurrent.futures`` and ``multiprocessing`` fail every job, or hang, when a child
+dies, and cannot kill a single job.
+"""

@@ -1,0 +1,115 @@
+"""The messages between the parent and a child. Pure.
+
+A message is a length and a pickle. The parent sends a `Setup`; the child responds with the topics'
+names or an error's text. Each job is then an attempt's number and a record or a list of them, and
+its response is None or a `Failure`.
+"""
+
+from __future__ import annotations
+
+import pickle
+import struct
+import traceback
+from functools import lru_cache
+from typing import Any, NamedTuple
+
+from streambus_protocol import ErrorCode
+
+LENGTH = struct.Struct("!Q")
+LOG_FORMAT = "%(asctime)s %(levelname)s [%(process)d] %(message)s"
+_PLAIN_TYPES = (bool, int, float, str, type(None), ErrorCode)
+_DEPTH_MAX = 20
+_CHARACTERS_MAX = 20_000
+
+
+def encode(message: object) -> bytes:
+    """Frame a message."""
+    body = pickle.dumps(message)
+    return LENGTH.pack(len(body)) + body
+
+
+def decode(body: bytes | bytearray) -> Any:
+    """Read a message without its length."""
+    return pickle.loads(body)  # noqa: S301 - only parent and child have this socket
+
+
+class Setup(NamedTuple):
+    """The application that a child loads.
+
+    Attributes:
+        handler: The handler, as ``module:name``.
+        topics: Each topic's name, or the ``module:name`` of its ``Topic``.
+        brokers: The bootstrap servers, from which a child fetches schemas.
+    """
+
+    handler: str
+    topics: tuple[str, ...]
+    brokers: str
+
+
+class Failure(NamedTuple):
+    """An exception, reduced to the facts that decide a retry and describe a dead letter.
+
+    Many exceptions do not survive pickling, and the parent must not import their classes.
+
+    Attributes:
+        base: The nearest base class that belongs to Python or the client.
+        name: The name of the exception's class.
+        message: The exception's text.
+        attributes: Its plain attributes, such as the delay of ``RetryAfter``.
+        cause: The exception behind ``raise ... from``.
+        members: The exceptions of an exception group.
+        trace: The formatted traceback; empty in a cause or member.
+    """
+
+    base: type[Exception]
+    name: str
+    message: str
+    attributes: dict[str, object]
+    cause: Failure | None
+    members: tuple[Failure, ...]
+    trace: str
+
+    @classmethod
+    def of(cls, error: BaseException, outer: tuple[int, ...] = ()) -> Failure:
+        """Describe an exception; ``outer`` has the ids of those that lead to it."""
+        kind, cause, path = type(error), error.__cause__, (*outer, id(error))
+        shared = [each for each in kind.__mro__ if _is_shared(each)] or [Exception]
+        base = min(shared, key=lambda each: each.__module__ == "builtins")
+        members = error.exceptions if isinstance(error, ExceptionGroup) else ()
+        if id(cause) in path or len(path) > _DEPTH_MAX:
+            cause = None
+        try:
+            message = str(error)[:_CHARACTERS_MAX]
+        except Exception:  # noqa: BLE001 - user code may raise anything
+            message = "<str() failed>"
+        return cls(
+            ExceptionGroup if members else base,
+            kind.__name__,
+            message,
+            {name: value for name, value in vars(error).items() if type(value) in _PLAIN_TYPES},
+            None if cause is None else cls.of(cause, path),
+            tuple(cls.of(each, path) for each in members),
+            "" if outer else "".join(traceback.format_exception(error))[-_CHARACTERS_MAX:].rstrip(),
+        )
+
+    def to_error(self) -> Exception:
+        """Build an exception that the consumers treat like the original."""
+        kind = _copy_class(self.base, self.name)
+        members = [each.to_error() for each in self.members]
+        error: Exception = kind(self.message, members) if members else self.base.__new__(kind)
+        vars(error).update(self.attributes, child_failure=self)
+        error.__cause__ = None if self.cause is None else self.cause.to_error()
+        return error
+
+
+def _is_shared(kind: type) -> bool:
+    """Whether a class affects retries, and exists in the parent."""
+    is_own = kind.__module__.startswith("streambus_client.") and issubclass(kind, Exception)
+    return is_own or kind in (ImportError, TypeError)
+
+
+@lru_cache(maxsize=1000)
+def _copy_class(base: type[Exception], name: str) -> Any:
+    members = {"__module__": "builtins", "__str__": lambda self: self.child_failure.message}
+    return type(name, (base,), members)

@@ -1,0 +1,88 @@
+"""The application of the worker tests. A job's value names its behaviour."""
+
+import asyncio
+import ctypes
+import json
+import multiprocessing
+import os
+import resource
+import subprocess
+import sys
+import threading
+import time
+from dataclasses import dataclass
+from pathlib import Path
+
+from streambus_client import Avro, GiveUp, RetryAfter, Topic, current_attempt
+
+kept = []
+
+
+@dataclass
+class Order:
+    name: str
+
+
+class UnpicklableError(Exception):
+    def __init__(self, *, status):
+        super().__init__(f"status {status}")
+        self.lock = threading.Lock()
+
+
+def __getattr__(name):
+    if name != "orders":
+        raise AttributeError(name)
+    return Topic("jobs", value=Avro(Order))  # slow to import
+
+
+def note(name, detail=None):
+    with open("journal", "a") as file:
+        file.write(json.dumps([name, current_attempt(), os.getpid(), detail]) + "\n")
+
+
+def handle(record):
+    name = record.value.decode().strip()
+    note(name, subprocess.Popen(["sleep", "300"]).pid if name == "hang" else None)
+    match name:
+        case "segfault":
+            resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
+            ctypes.string_at(0)
+        case "exit":
+            os._exit(0)
+        case "sys.exit":
+            sys.exit(3)
+        case "hang":
+            ctypes.PyDLL(None).sleep(300)  # holds the GIL
+        case "unpicklable":
+            raise UnpicklableError(status=500)
+        case "give up":
+            raise GiveUp("no address")
+        case "once" if current_attempt() == 1:
+            raise RetryAfter(0.01)
+        case "leak" | "balloon":
+            kept.append(b"x" * ((60 if name == "leak" else 150) << 20))
+            time.sleep(0 if name == "leak" else 300)
+        case "pool":
+            with multiprocessing.get_context("fork").Pool(1) as pool:
+                assert pool.map(abs, [-1]) == [1]
+        case "wait":
+            while not Path("go").exists():
+                time.sleep(0.01)
+
+
+def handle_batch(records):
+    for record in records:
+        handle(record)
+
+
+async def handle_order(record):
+    kept.append(asyncio.get_running_loop())
+    await asyncio.sleep(0)
+    note(record.value.name, len(set(kept)))
+    if current_attempt() == 1:
+        raise OSError("try again")
+    kept[0].call_later(0.05, Path(record.value.name).touch)
+
+
+def two_arguments(first, second):
+    pass

@@ -1,0 +1,286 @@
+"""``streambus worker`` as real processes. The evidence is the handlers' journal."""
+
+import http.client
+import json
+import os
+import shutil
+import signal
+import socket
+import subprocess
+import sys
+from collections import Counter
+from contextlib import closing
+from pathlib import Path
+from typing import NamedTuple
+
+import pytest
+from prometheus_client.parser import text_string_to_metric_families
+
+from streambus_client import Admin, Producer, QueueConsumer, Retry, dead_letter_origin
+from tests.client.worker import jobs
+from tests.support.command_line import streambus
+from tests.support.ports import free_ports
+from tests.support.waiting import wait_until
+
+QUEUE = "--queue mail"
+GROUP = "--group billing --attempts 2 --dead-letters dead"
+both_kinds = pytest.mark.parametrize("kind", [QUEUE, GROUP], ids=["queue", "group"])
+
+
+class Call(NamedTuple):
+    name: str
+    attempt: int
+    pid: int
+    detail: int | None
+
+
+class Site:
+    def __init__(self, broker, folder):
+        self.broker, self.folder, self.workers = broker, folder, []
+        (self.port,) = free_ports(1)
+        shutil.copy(jobs.__file__, folder)
+        (folder / "journal").touch()
+        with Admin(broker.address) as admin:
+            admin.create_topic("jobs", partitions=1)
+            admin.create_queue("mail", "jobs", retry=Retry(2, wait_ms=10), dead_letters="dead")
+
+    def send(self, *names):
+        with Producer(self.broker.address) as producer:
+            for name in names:
+                producer.send("jobs", name.encode())
+
+    def start(self, options=QUEUE, handler="jobs:handle", topic="jobs", processes=1):
+        line = f"worker {handler} -t {topic} --processes {processes} --http {self.port} {options}"
+        command = sys.executable, "-P", "-W", "error", "-m", "streambus_client", *line.split()
+        with (self.folder / "log").open("a") as log:
+            worker = subprocess.Popen(
+                [*command, "-b", self.broker.address], cwd=self.folder, stderr=log
+            )
+        self.workers.append(worker)
+        return worker
+
+    def log(self):
+        return (self.folder / "log").read_text()
+
+    def calls(self, count=0):
+        journal = self.folder / "journal"
+        wait_until(lambda: journal.read_text().count("\n") >= count, f"{count} calls", 60)
+        return [Call(*json.loads(line)) for line in journal.read_text().split("\n")[:-1]]
+
+    def dead(self, count):
+        letters = self.broker.records("dead", count=count, timeout=60)
+        return {each.value.decode(): dead_letter_origin(each).error for each in letters}
+
+    def next_job(self):
+        with QueueConsumer(self.broker.address, "jobs", group="mail") as queue:
+            (record,) = queue.poll(1, timeout=60)
+            return record.value.decode(), queue.attempt(record)
+
+    def get(self, path):
+        with closing(http.client.HTTPConnection("127.0.0.1", self.port, timeout=60)) as client:
+            client.request("GET", path)
+            response = client.getresponse()
+            return response.status, response.read().decode()
+
+    def metric(self, name, **labels):
+        families = text_string_to_metric_families(self.get("/metrics")[1])
+        wanted = f"streambus_worker_{name}", labels
+        return next(
+            each.value for family in families for each in family.samples if each[:2] == wanted
+        )
+
+
+@pytest.fixture
+def site(streambus_broker, tmp_path):
+    site = Site(streambus_broker, tmp_path)
+    yield site
+    for worker in site.workers:
+        worker.kill()
+        worker.wait(60)
+    print(site.log())
+    assert "Warning" not in site.log()
+    assert "never retrieved" not in site.log()
+
+
+def stop(worker):
+    worker.terminate()
+    assert worker.wait(60) == 0
+
+
+def wait_dead(*pids):
+    def is_dead(pid):
+        try:
+            return ") Z " in Path(f"/proc/{pid}/stat").read_text()
+        except OSError:
+            return True
+
+    wait_until(lambda: all(map(is_dead, pids)), "the end of the processes", 60)
+
+
+@both_kinds
+def test_failures_are_charged_to_their_own_jobs(site, kind):
+    errors = {
+        "segfault": "ChildProcessError: the handler's process was killed by SIGSEGV",
+        "exit": "ChildProcessError: the handler's process exited with code 0",
+        "sys.exit": "SystemExit: 3",
+        "unpicklable": "UnpicklableError: status 500",
+        "give up": "GiveUp: no address",
+    }
+    site.send("wait", *["fine"] * 10, *errors, "once", "pool", "large" + " " * 900_000)
+    worker = site.start(kind, processes=2)
+    assert site.dead(5) == errors
+    site.calls(24)
+    assert site.metric("jobs_total", outcome="killed") == 4
+    (site.folder / "go").touch()
+    stop(worker)
+    attempts = dict.fromkeys([*errors, "once"], 2) | {"fine": 10}
+    attempts |= dict.fromkeys(["wait", "give up", "pool", "large"], 1)
+    assert Counter(each.name for each in site.calls()) == attempts
+    assert {each.attempt for each in site.calls() if each.name == "fine"} == {1}
+    assert "raise UnpicklableError(status=500)" in site.log()
+
+
+def test_time_limit_kills_a_job_that_holds_the_gil_and_its_subprocess(site):
+    site.send("hang", "fine")
+    site.start(f"{QUEUE} --time-limit 1")
+    assert "exceeded the time limit of 1 s" in site.dead(1)["hang"]
+    assert sorted(each[:2] for each in site.calls(3)) == [("fine", 1), ("hang", 1), ("hang", 2)]
+    wait_dead(*(pid for each in site.calls() if each.detail for pid in each[2:]))
+    assert site.metric("replacements_total", reason="time_limit") == 2
+
+
+def test_bloated_or_old_child_is_replaced_between_jobs(site):
+    site.send("leak", "leak", "a", "b", "c", "d")
+    site.start(f"{QUEUE} --child-memory-max 125MiB --child-jobs-max 3 --memory-limit 100MiB")
+    assert {each.attempt for each in site.calls(6)} == {1}
+    assert list(Counter(each.pid for each in site.calls()).values()) == [2, 3, 1]
+    site.send("balloon")
+    assert "exceeded the memory limit of 100 MiB" in site.dead(1)["balloon"]
+
+
+def test_child_that_dies_before_reading_its_job_costs_no_attempt(site):
+    site.send("first")
+    site.start()
+    pid = site.calls(1)[0].pid
+    wait_until(lambda: site.metric("job_seconds_count") == 1)
+    os.kill(pid, signal.SIGSTOP)
+    site.send("second")
+    wait_until(lambda: site.metric("busy_processes") == 1)
+    os.kill(pid, signal.SIGKILL)
+    assert site.calls(2)[1][:2] == ("second", 1)
+
+
+def test_nothing_outlives_a_killed_parent(site):
+    site.send("hang")
+    worker = site.start()
+    (call,) = site.calls(1)
+    worker.kill()
+    wait_dead(call.pid, call.detail)
+
+
+def test_sigterm_to_every_process_finishes_the_job_and_takes_no_other(site):
+    site.send("wait", "later")
+    worker = site.start(f"{QUEUE} --stop-timeout inf --time-limit inf")
+    (call,) = site.calls(1)
+    with socket.create_connection(("127.0.0.1", site.port)):  # a silent client delays nothing
+        assert [site.get(path)[0] for path in ("/health/ready", "/other")] == [200, 404]
+        os.kill(call.pid, signal.SIGTERM)
+        worker.terminate()
+        wait_until(lambda: site.get("/health/ready")[0] == 503)
+        worker.terminate()
+        code, body = site.get("/health/live")
+        assert (code, json.loads(body)["state"]) == (200, "draining")
+        (site.folder / "go").touch()
+        assert worker.wait(60) == 0
+    assert site.next_job() == ("later", 1)
+
+
+@both_kinds
+@pytest.mark.parametrize("timeout", ["0.1", "inf"])
+def test_deadline_or_second_interrupt_kills_a_job_which_runs_again(site, kind, timeout):
+    site.send("hang")
+    worker = site.start(f"{kind} --stop-timeout {timeout}")
+    (call,) = site.calls(1)
+    worker.send_signal(signal.SIGINT)
+    if timeout == "inf":
+        wait_until(lambda: "draining" in site.log())
+        worker.send_signal(signal.SIGINT)
+    assert worker.wait(60) == 0
+    wait_dead(call.pid, call.detail)
+    site.start(kind)
+    assert site.calls(2)[1].name == "hang"
+
+
+@both_kinds
+def test_crashing_batch_is_bisected(site, kind):
+    site.send("a", "exit", "b")
+    worker = site.start(f"{kind} --batch-size 3 --batch-wait 0.2", "jobs:handle_batch")
+    site.dead(1)
+    wait_until(lambda: "b" in [each.name for each in site.calls()])
+    stop(worker)
+    assert list(site.dead(1)) == ["exit"]
+
+
+@both_kinds
+def test_typed_async_handler_keeps_one_running_loop(site, kind):
+    site.send("not Avro")
+    with Producer(site.broker.address) as producer:
+        producer.send(jobs.orders, jobs.Order("tea"))
+    worker = site.start(kind, "jobs:handle_order", "jobs:orders")
+    assert site.dead(1)["not Avro"].startswith("DecodeError: cannot decode the value")
+    assert [(each.attempt, each.detail) for each in site.calls(2)] == [(1, 1), (2, 1)]
+    wait_until((site.folder / "tea").exists)
+    stop(worker)
+
+
+def test_handler_that_cannot_be_imported_takes_no_job(site):
+    site.send("fine")
+    sources = {"broken": "import absent", "dying": "import os; os._exit(7)", "slow": "while 1: 0"}
+    for name, source in sources.items():
+        (site.folder / f"{name}.py").write_text(source)
+    for handler, message in {
+        "missing:handle": "missing is not a module in",
+        "jobs:missing": "jobs:missing does not exist",
+        "jobs:two_arguments": "must take one argument",
+        "broken:handle": "No module named 'absent'",
+        "dying:handle": "its process exited with code 7",
+        "slow:handle --start-timeout 0.2": "exceeded --start-timeout",
+    }.items():
+        assert site.start(handler=handler, processes=2).wait(60) == 1
+        assert site.log().count(message) == 1
+    assert site.next_job() == ("fine", 1)
+
+
+def test_replacement_that_cannot_be_imported_stops_the_worker_without_an_attempt(site):
+    site.send("wait", "later")
+    worker = site.start(f"{QUEUE} --child-jobs-max 1")
+    site.calls(1)
+    (site.folder / "jobs.py").write_text("half a deploy")
+    (site.folder / "go").touch()
+    assert worker.wait(60) == 1
+    assert site.next_job() == ("later", 1)
+
+
+def test_group_without_dead_letters_stops_at_a_failed_record(site):
+    site.send("give up")
+    assert site.start("--group billing").wait(60) == 1
+    assert site.log().endswith("stopped by GiveUp: no address\n")
+
+
+@pytest.mark.parametrize(
+    ("line", "message"),
+    [
+        ("a:b", "either --queue NAME or --group NAME"),
+        ("a:b --queue q --group g", "either --queue NAME or --group NAME"),
+        ("a.py:b --queue q", "is not MODULE:NAME"),
+        ("a.b --queue q", "is not MODULE:NAME"),
+        ("a:b --queue q --attempts 3", "streambus group create"),
+        ("a:b --queue q --batch-wait 1", "requires --batch-size"),
+        ("a:b --queue q --http web", "is not PORT or HOST:PORT"),
+        ("a:b --queue q --processes 0", "--processes"),
+        ("a:b --queue q --child-memory-max 200000", "such as 500MiB"),
+    ],
+)
+def test_invalid_options_are_usage_errors(line, message):
+    done = streambus("worker", "--topic", "jobs", *line.split())
+    assert (done.returncode, message in done.stderr.decode()) == (2, True), done.stderr
