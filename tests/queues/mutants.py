@@ -53,7 +53,7 @@ MUTANTS = [
         "behind.append(", "behind.insert(0, ", "order: overtaken",
     ),
     Mutant(
-        "aborted-delivered", "queues.scanner", "LogScanner._add",
+        "aborted-delivered", "queues.scanner", "LogScanner.skips",
         "header.flags & TRANSACTIONAL", "False", "uncommitted records",
     ),
     Mutant(

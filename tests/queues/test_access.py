@@ -17,6 +17,7 @@ from streambus_protocol import (
     CreateQueueRequest,
     DescribeQueueRequest,
     ErrorCode,
+    ListJobsRequest,
     QueueAcknowledgeRequest,
     QueueFetchRequest,
     QueueFetchResponse,
@@ -81,6 +82,7 @@ def test_each_api_needs_all_its_acls(site):
     for request, needed in (
         (FETCH, reading),
         (ACK, reading),
+        (ListJobsRequest("q", "jobs", 0, "dead", 0, 1), reading),
         (CREATE, managing),
         (REDRIVE, [*reading, acl("q", acls.DELETE)]),
         (DescribeQueueRequest("q", JOBS), [acl("q", acls.DESCRIBE), acl("jobs", acls.DESCRIBE)]),

@@ -26,7 +26,7 @@ def test_locks_are_split_and_checked_by_offset(seed):
         if is_held:
             assert by_offset(table.remove(start, stop)) == {at: model.pop(at) for at in offsets}
         elif not any(found):
-            table.add(lock := Lock(start, stop, owner, attempt or 1, step))
+            table.add(lock := Lock(start, stop, owner, attempt or 1, step, step))
             model |= by_offset([lock])
         assert (by_offset(table.locks), table.record_count) == (model, len(model))
 

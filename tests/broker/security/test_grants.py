@@ -58,6 +58,7 @@ from streambus_protocol import (
     LinkCheckpointRequest,
     LinkFetchRequest,
     LinkPosition,
+    ListJobsRequest,
     ListOffsetsRequest,
     MarkerQuery,
     MetadataRequest,
@@ -148,6 +149,7 @@ TABLE: dict[ApiKey, tuple[Any, tuple[str, ...]]] = {
     ),
     ApiKey.CREATE_QUEUE: (CreateQueueRequest("g", "queue", ("none",)), ("manage group:g",)),
     ApiKey.DESCRIBE_QUEUE: (DescribeQueueRequest("g", QUEUED), ("read group:g", "read t")),
+    ApiKey.LIST_JOBS: (ListJobsRequest("g", "t", 0, "dead", 0, 1), ("read group:g", "read t")),
     ApiKey.REDRIVE_QUEUE: (RedriveQueueRequest("g", QUEUED, True), ("manage group:g",)),
     ApiKey.END_TRANSACTION: (
         EndTransactionRequest(0, False, False, "g", "m", ()),

@@ -259,6 +259,9 @@ from streambus_protocol._messages.queues import (
     CreateQueueRequest,
     DescribeQueueRequest,
     DescribeQueueResponse,
+    ListedJob,
+    ListJobsRequest,
+    ListJobsResponse,
     QueueAcknowledgeRequest,
     QueueAcknowledgeResponse,
     QueueFetchRequest,
@@ -341,7 +344,7 @@ from streambus_protocol._records.header import (
 from streambus_protocol._records.rows import decode_rows
 from streambus_protocol._records.single_record import LoneRecord, read_lone_record
 from streambus_protocol._silence import SilenceTimer, Transfer, unacknowledged_bytes
-from streambus_protocol._slicing import BatchSlicer
+from streambus_protocol._slicing import BatchSlicer, uncompressed_records
 from streambus_protocol._tuples import NamedTuple
 from streambus_protocol._version import __version__
 from streambus_protocol._wire.frame import (
@@ -548,8 +551,11 @@ __all__ = [
     "LinkResponse",
     "LinkTopicsRequest",
     "LinkTopicsResponse",
+    "ListJobsRequest",
+    "ListJobsResponse",
     "ListOffsetsRequest",
     "ListOffsetsResponse",
+    "ListedJob",
     "LogEnd",
     "LoneRecord",
     "MarkerQuery",
@@ -688,5 +694,6 @@ __all__ = [
     "transaction_id",
     "transaction_producer",
     "unacknowledged_bytes",
+    "uncompressed_records",
     "version_for",
 ]

@@ -27,6 +27,23 @@ _COLUMNS = 5
 _NIL, _FIVE_ITEMS, _ARRAY_32 = b"\xc0", b"\x95", b"\xdd"  # from msgpack's specification
 
 
+def uncompressed_records(header: BatchHeader, batch: bytes) -> bytes | bytearray | memoryview:
+    """The encoded records of a whole batch, in either format.
+
+    Raises:
+        BatchError: The batch does not decompress.
+    """
+    if header.magic == KAFKA_MAGIC:
+        from streambus_protocol.kafka import _compression, _stored
+
+        section = memoryview(batch)[_stored.RECORDS_FROM : header.length]
+        if not header.codec:
+            return section
+        return _compression.decompress_records(header.codec, section, DECOMPRESSED_BYTES_MAX)
+    section = memoryview(batch)[BATCH_HEADER_BYTES : header.length]
+    return decompress(header.codec, section, header.columns_length)
+
+
 class BatchSlicer:
     """Builds smaller batches from one batch. Their readers validate the records.
 
@@ -47,18 +64,16 @@ class BatchSlicer:
 
     def __init__(self, batch: bytes, positions: Sequence[Sequence[int]] = ()) -> None:
         self._header = header = read_batch_header(batch)
-        payload: bytes | bytearray | memoryview
+        payload = uncompressed_records(header, batch)
         if header.magic == KAFKA_MAGIC:
-            from streambus_protocol.kafka import _compression, _records, _stored
+            from streambus_protocol.kafka import _records
 
-            section = memoryview(batch)[_stored.RECORDS_FROM : header.length]
-            payload = _compression.decompress_records(header.codec, section, DECOMPRESSED_BYTES_MAX)
-            self.positions = positions or [_records.record_positions(payload, header.record_count)]
+            self.positions = positions or [
+                _records.record_positions(bytes(payload), header.record_count)
+            ]
         else:
-            section = memoryview(batch)[BATCH_HEADER_BYTES : header.length]
-            payload = decompress(header.codec, section, header.columns_length)
             self.positions = positions or _column_positions(payload, header.record_count)
-        self._payload = memoryview(payload) if header.codec else section
+        self._payload = memoryview(payload)
         self.decompressed_bytes = len(payload) if header.codec else 0
 
     def select(self, runs: Sequence[range]) -> bytes:

@@ -182,7 +182,9 @@ class TopicSettings:
         minimum=1, maximum=INT32_MAX, unlimited=True, level=5,
     )  # fmt: skip
     delay_ms_max: int = setting(
-        0, "longest delay in ms that a producer may set for queues; 0 disables delays",
+        0,
+        "longest delay in ms that a producer may set for queues; setting it to 0 also makes queues "
+        "ignore the header streambus.deliver_at",
         minimum=0, maximum=DELAY_MS_MAX, level=6,
     )  # fmt: skip
     flush_messages: int = setting(

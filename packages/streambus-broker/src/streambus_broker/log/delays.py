@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from streambus_protocol import DELIVER_AT_HEADER
+from streambus_protocol import DELIVER_AT_HEADER, uncompressed_records
+from streambus_protocol.errors import BatchError
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -19,6 +20,14 @@ _NAME = DELIVER_AT_HEADER.encode()
 def may_have_delays(header: BatchHeader, batch: bytes) -> bool:
     """Whether a batch has to be decoded to find its delivery times."""
     return bool(header.codec) or _NAME in batch
+
+
+def names_delay_header(header: BatchHeader, batch: bytes) -> bool:
+    """Like `may_have_delays`, but decompress first, which pays where most batches have none."""
+    try:
+        return _NAME in (bytes(uncompressed_records(header, batch)) if header.codec else batch)
+    except BatchError:
+        return False
 
 
 def delivery_times_ms(flat_headers: Iterable[list[str | bytes | None] | None]) -> list[int]:

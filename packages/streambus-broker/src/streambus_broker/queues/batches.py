@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 
 from xxhash import xxh3_64_intdigest
 
-from streambus_broker.log.delays import delivery_times_ms, may_have_delays
+from streambus_broker.log.delays import delivery_times_ms, names_delay_header
 from streambus_protocol import BatchSlicer, Columns, decode_columns, iterate_batches
 from streambus_protocol.errors import BatchError
 
@@ -156,7 +156,7 @@ class Batch:
     def delivery_times_ms(self, run: range) -> Sequence[int]:
         """The delivery times of consecutive records; empty if none is delayed."""
         if self._may_have_delays is None:
-            self._may_have_delays = may_have_delays(self.header, self.data)
+            self._may_have_delays = names_delay_header(self.header, self.data)
         columns = self._may_have_delays and self.columns
         if not columns or columns.flat_headers is None:
             return ()

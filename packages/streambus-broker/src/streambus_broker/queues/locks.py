@@ -8,13 +8,14 @@ from streambus_protocol import NamedTuple
 
 
 class Lock(NamedTuple):
-    """The lock of the records from ``start`` up to ``stop``."""
+    """The lock of the records from ``start`` up to ``stop``, first taken at ``since_s``."""
 
     start: int
     stop: int
     owner: object
     attempt: int
     deadline_s: float
+    since_s: float
 
 
 class LockTable:
@@ -36,6 +37,10 @@ class LockTable:
         self._stops.insert(index, lock.stop)
         self.locks.insert(index, lock)
         self.record_count += lock.stop - lock.start
+
+    def find(self, offset: int) -> Lock:
+        """The lock of a locked record."""
+        return self.locks[bisect_right(self._stops, offset)]
 
     def holds(self, owner: object, start: int, stop: int, attempt: int = 0) -> bool:
         """Whether an owner holds all records of a range, in that attempt unless it is 0."""

@@ -17,6 +17,7 @@ from streambus_broker.log.delayed_fetch import DelayedFetch
 from streambus_broker.network.calls import TimeSlice
 from streambus_broker.queues.batches import BatchReader
 from streambus_broker.queues.dead_letters import DeadLetterWriter
+from streambus_broker.queues.listing import JobListing
 from streambus_broker.queues.pages import ACQUIRED, BLOCKED, DEAD, FAILED, SUSPECT
 from streambus_broker.queues.scanner import LogScanner
 from streambus_broker.queues.state import QueueState
@@ -25,6 +26,7 @@ from streambus_broker.queues.state_writer import StateWriter
 from streambus_protocol import (
     AcknowledgeType,
     ErrorCode,
+    ListJobsResponse,
     QueueOwner,
     QueuePartitionStatus,
     QueueResult,
@@ -39,7 +41,7 @@ if TYPE_CHECKING:
     from streambus_broker.partitions.replica import Replica
     from streambus_broker.queues.context import QueueContext
     from streambus_broker.queues.scanner import FetchBudget
-    from streambus_protocol import Acknowledgement, AcquiredPartition
+    from streambus_protocol import Acknowledgement, AcquiredPartition, ListJobsRequest
 
 _DIRTY_PAGES_MAX = 128
 """With more unstored pages, the partition waits for its writer, so that each change stays small."""
@@ -158,7 +160,9 @@ class SharePartition:
         context, node, store = self._context, self._node, self._context.store
         part = await store.read(self.owner, 0, create=create)
         self._kind, time_slice = part.kind, TimeSlice(node.server, node.steady_s)
-        self.state = state = QueueState(self._settings.for_queue(part.kind), part.progress)
+        self.state = state = QueueState(
+            self._settings.for_queue(part.kind), part.progress, self._log.markers.count
+        )
         self.writer = StateWriter(node, self._replica, store, self.owner, state)
         self._scanner = LogScanner(context, self._log, state, self._reader)
         self._letters = DeadLetterWriter(context, self.owner, state, self._reader, self.writer)
@@ -166,8 +170,10 @@ class SharePartition:
             raise RefusedError(
                 ErrorCode.OFFSET_NOT_AVAILABLE, "the cluster's time is not known yet"
             )
-        if state.cursor < 0:
-            state.cursor = self._log.earliest_offset if part.is_new else self._start_offset()
+        if state.cursor < 0 and part.is_new:
+            state.cursor = self._log.earliest_offset
+        elif state.cursor < 0:
+            self._scanner.start_at(self._start_offset())
         state.cursor = min(state.cursor, self._log.next_offset)
         while True:
             for page in part.pages:
@@ -380,14 +386,33 @@ class SharePartition:
         """Describe the partition."""
         self._advance(_LOOKAHEAD_RECORDS)
         state, counts, progress = self.state, self.state.table.counts, self.state.progress
-        end = max(self._scanner.end_offset, state.cursor)
+        end = max(self._log.high_watermark, state.cursor)
+        unread = state.count_unread(self._scanner.end_offset)
+        unstable = state.count_unread(end) - unread
         oldest_ms = self._timestamp_ms(progress.start_offset, end)
         return QueuePartitionStatus(
             self._log.topic, self._log.partition, 0, None, progress.start_offset, end,
-            state.available + end - state.cursor, counts[ACQUIRED], state.waiting, counts[BLOCKED],
+            state.available + unread, counts[ACQUIRED], state.waiting, counts[BLOCKED] + unstable,
             counts[FAILED], counts[DEAD], progress.totals, oldest_ms,
             progress.expired_ms, self.limit, self.writer.problem or self._letters.problem,
+            unstable, counts[SUSPECT],
         )  # fmt: skip
+
+    async def list_jobs(self, request: ListJobsRequest) -> ListJobsResponse:
+        """List records of one state; the request has passed `listing.check_listing`."""
+        self._advance(_LOOKAHEAD_RECORDS)
+        node, listing = self._node, JobListing(self.state, self._scanner, self._reader, request)
+        time_slice = TimeSlice(node.server, node.steady_s)
+        try:
+            for _ in listing.collect(node.session_clock.now_s(), self._context.now_ms()):
+                await time_slice.yield_if_expired()
+                if not self.is_ready:
+                    break
+        except StorageError as error:  # the members keep their locks
+            return ListJobsResponse(*node.storage.record_failure("read", error), (), -1)
+        if self.closed:
+            return ListJobsResponse(*self.closed, (), -1)
+        return ListJobsResponse(0, None, tuple(listing.jobs), listing.next_offset)
 
     def _timestamp_ms(self, offset: int, end: int) -> int:
         if offset < end and offset != self._oldest[0]:

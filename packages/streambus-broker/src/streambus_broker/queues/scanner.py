@@ -15,6 +15,7 @@ if TYPE_CHECKING:
     from streambus_broker.queues.batches import Batch, BatchReader, Range
     from streambus_broker.queues.context import QueueContext
     from streambus_broker.queues.state import QueueState
+    from streambus_protocol import BatchHeader
 
 _SLICE_S = 0.01
 _GUARANTEED_SHARE = 100
@@ -58,12 +59,34 @@ class LogScanner:
         self._log = log
         self._state = state
         self._reader = reader
+        self._checked_index, self._is_limit_set = -1, False  # caches `honours_delays`
+        self._compacted_at_start = -1
+
+    def start_at(self, offset: int) -> None:
+        """Begin the queue in a log that is older than it, and whose gaps are therefore no loss."""
+        self._state.cursor, self._compacted_at_start = offset, self._log.compaction.cleaning_to
 
     @property
     def end_offset(self) -> int:
         """The first offset that the queue may not read yet."""
         is_committed = self._state.settings.isolation_level == "read_committed"
         return self._log.stable_offset if is_committed else self._log.high_watermark
+
+    @property
+    def honours_delays(self) -> bool:
+        """Whether delivery times apply: they do unless an operator has set ``delay_ms_max`` to 0.
+
+        Where it is only 0 by default, the leader accepts the header without looking at it.
+        """
+        if self._log.settings.delay_ms_max:
+            return True
+        node = self._context.node
+        if self._checked_index != node.state.index:
+            topic = node.state.topics.get(self._log.topic)
+            defaults = node.state.scoped_settings.topic_defaults(node.config.node_id)
+            self._is_limit_set = "delay_ms_max" in (*defaults, *(topic.overrides if topic else ()))
+            self._checked_index = node.state.index
+        return not self._is_limit_set
 
     @property
     def limit(self) -> str:
@@ -95,24 +118,34 @@ class LogScanner:
 
         Other gaps held no jobs: a migrated topic has them in place of transaction markers.
         """
-        if self._state.cursor < stop:
+        if (
+            self._state.cursor < stop
+            and self._log.compaction.cleaning_to != self._compacted_at_start
+        ):
             self._state.expire_unread(min(stop, self._log.compaction.cleaning_to), now_ms)
+
+    def skips(self, header: BatchHeader) -> bool:
+        """Whether a batch below `end_offset` holds no jobs."""
+        return bool(
+            header.flags & CONTROL
+            or (
+                header.flags & TRANSACTIONAL
+                and self._state.settings.isolation_level == "read_committed"
+                and self._log.transactions.is_aborted(header.producer_id, header.base_offset)
+            )
+        )
 
     def _add(self, batch: Batch, now_ms: int) -> int:
         """Track the next consecutive records of a batch; return the new cursor."""
         state, header = self._state, batch.header
-        if header.flags & CONTROL or (
-            header.flags & TRANSACTIONAL
-            and state.settings.isolation_level == "read_committed"
-            and self._log.transactions.is_aborted(header.producer_id, header.base_offset)
-        ):
+        if self.skips(header):
             return header.next_offset
         run = batch.first_run(state.cursor, header.next_offset)
         run = range(run.start, min(run.stop, run.start - run.start % PAGE_OFFSETS + PAGE_OFFSETS))
         self._count_gap(run.start, now_ms)
         if run:
             keys = batch.key_hashes(run) if state.settings.order == "key" else ()
-            due_ms = batch.delivery_times_ms(run) if self._log.settings.delay_ms_max else ()
+            due_ms = batch.delivery_times_ms(run) if self.honours_delays else ()
             state.add(run.start, run.stop, keys, due_ms, now_ms)
         return run.stop
 

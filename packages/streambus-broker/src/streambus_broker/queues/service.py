@@ -17,6 +17,7 @@ from streambus_broker.network.calls import TimeSlice
 from streambus_broker.partitions.node import COMMIT_S
 from streambus_broker.queues.batches import BatchCache
 from streambus_broker.queues.context import QueueContext
+from streambus_broker.queues.listing import check_listing
 from streambus_broker.queues.partition import SharePartition
 from streambus_broker.queues.sessions import PendingFetch, Session
 from streambus_broker.queues.state_store import StateStore
@@ -25,6 +26,7 @@ from streambus_protocol import (
     DescribeQueueRequest,
     DescribeQueueResponse,
     ErrorCode,
+    ListJobsResponse,
     QueueAcknowledgeResponse,
     QueueFetchResponse,
     QueuePartition,
@@ -48,6 +50,7 @@ if TYPE_CHECKING:
     from streambus_broker.quorum.raft_transport import RaftTransport
     from streambus_protocol import (
         Acknowledgement,
+        ListJobsRequest,
         QueueAcknowledgeRequest,
         QueueFetchRequest,
         RedriveQueueRequest,
@@ -70,7 +73,7 @@ _TIMED_OUT = QueueResult(
 _OWN_DEAD_LETTERS = QueueResult(
     ErrorCode.INVALID_CONFIG, "this is the queue's dead_letter_topic; read it with another group"
 )
-_NO_STATUS = (-1, -1, 0, 0, 0, 0, 0, 0, QueueTotals(0, 0, 0, 0, 0), -1, -1, "", None)
+_NO_STATUS = (-1, -1, 0, 0, 0, 0, 0, 0, QueueTotals(0, 0, 0, 0, 0), -1, -1, "", None, 0, 0)
 
 
 class QueueService:
@@ -179,7 +182,7 @@ class QueueService:
                     f"a connection may have {_SESSIONS_MAX} queue sessions, and a member id"
                     f" {_MEMBER_CHARACTERS_MAX} characters",
                 )
-            sessions[group, member_id] = Session()
+            sessions[group, member_id] = Session(member_id)
         return sessions[group, member_id]
 
     def _on_connection_closed(self, connection: Connection) -> None:
@@ -203,6 +206,16 @@ class QueueService:
                 statuses.append(QueuePartitionStatus._make((*where, *partition, *_NO_STATUS)))
         texts = {key: format_setting(getattr(settings, key)) for key in QUEUE_SETTINGS if settings}
         return DescribeQueueResponse(tuple(statuses), texts)
+
+    async def list_jobs(self, request: ListJobsRequest) -> ListJobsResponse:
+        """Handle LIST_JOBS."""
+        self._check_request(request.group, ())
+        check_listing(request)
+        where = QueuePartition(request.topic, request.partition)
+        found = await self._open(request.group, (where,), {}, create=False)
+        if isinstance(partition := _usable(found[where]), SharePartition):
+            return await partition.list_jobs(request)
+        return ListJobsResponse(*partition, (), -1)
 
     async def redrive(self, request: RedriveQueueRequest) -> RedriveQueueResponse:
         """Handle REDRIVE_QUEUE."""

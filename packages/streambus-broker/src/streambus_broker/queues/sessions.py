@@ -36,6 +36,7 @@ class Session:
     """The owner of locks.
 
     Attributes:
+        member_id: The id that its member gave.
         partitions: The partitions that it has fetched from, by topic and number.
         fetch: Its latest fetch.
         fetch_count: Rotates the partition that is served first.
@@ -44,9 +45,18 @@ class Session:
         suspect_in: The partition of the last suspect that it acquired.
     """
 
-    __slots__ = ("extra_records", "fetch", "fetch_count", "is_closed", "partitions", "suspect_in")
+    __slots__ = (
+        "extra_records",
+        "fetch",
+        "fetch_count",
+        "is_closed",
+        "member_id",
+        "partitions",
+        "suspect_in",
+    )
 
-    def __init__(self) -> None:
+    def __init__(self, member_id: str = "") -> None:
+        self.member_id = member_id
         self.partitions: dict[tuple[str, int], SharePartition] = {}
         self.fetch: PendingFetch | None = None
         self.fetch_count = self.extra_records = 0

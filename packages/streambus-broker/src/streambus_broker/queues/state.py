@@ -89,6 +89,7 @@ class QueueState:
     Args:
         settings: The group's settings, with the defaults filled in.
         progress: The stored position.
+        count_markers: Counts the offsets of a range that are known to hold no record.
 
     Attributes:
         settings: May be replaced, unless ``order`` differs.
@@ -97,13 +98,19 @@ class QueueState:
         lock_deadline_s: No lock expires before this time.
     """
 
-    def __init__(self, settings: GroupSettings, progress: QueueProgress) -> None:
+    def __init__(
+        self,
+        settings: GroupSettings,
+        progress: QueueProgress,
+        count_markers: Callable[[int, int], int] = lambda _start, _stop: 0,
+    ) -> None:
         self.settings = settings
         self.cursor = progress.cursor
         self.table = PageTable()
         self.lock_deadline_s = math.inf
         self._totals = dict(zip(QueueTotals._fields, progress.totals, strict=True))
         self._expired_ms = progress.expired_ms
+        self._count_markers = count_markers
         self._locks = LockTable()
         self._keys = ActiveKeys()
         self._finished_keys: list[int] = []
@@ -151,10 +158,16 @@ class QueueState:
         start = self.cursor if first is None else first
         return QueueProgress(self.cursor, start, QueueTotals(**self._totals), self._expired_ms)
 
+    def count_unread(self, stop: int) -> int:
+        """Count the records from the cursor up to an offset, including aborted ones."""
+        if stop <= self.cursor:
+            return 0
+        return stop - self.cursor - self._count_markers(self.cursor, stop)
+
     def final_progress(self, end_offset: int) -> QueueProgress:
         """The totals after the partition's deletion, by which all unfinished records expire."""
         counts, totals = self.table.counts, QueueTotals(**self._totals)
-        lost = sum(counts) - counts[DEAD] + max(0, end_offset - self.cursor)
+        lost = sum(counts) - counts[DEAD] + self.count_unread(end_offset)
         return QueueProgress(-1, -1, totals._replace(expired=totals.expired + lost), -1)
 
     # --- loading and storing -------------------------------------------------------------------
@@ -286,10 +299,24 @@ class QueueState:
         self.table.set_state(page, index, ACQUIRED, stop - start)
         self._lock(start, stop, owner, attempt, now_s)
 
-    def _lock(self, start: int, stop: int, owner: object, attempt: int, now_s: float) -> None:
+    def _lock(
+        self,
+        start: int,
+        stop: int,
+        owner: object,
+        attempt: int,
+        now_s: float,
+        since_s: float | None = None,
+    ) -> None:
         deadline_s = now_s + self.settings.lock_duration_ms / 1000
         self.lock_deadline_s = min(self.lock_deadline_s, deadline_s)
-        self._locks.add(Lock(start, stop, owner, attempt, deadline_s))
+        self._locks.add(
+            Lock(start, stop, owner, attempt, deadline_s, now_s if since_s is None else since_s)
+        )
+
+    def lock_of(self, offset: int) -> Lock:
+        """The lock of an acquired record."""
+        return self._locks.find(offset)
 
     # --- acknowledgements ----------------------------------------------------------------------
 
@@ -310,7 +337,7 @@ class QueueState:
         offsets, locks = range(ack.start, ack.stop), self._locks.remove(ack.start, ack.stop)
         if ack.type == AcknowledgeType.RENEW:
             for lock in locks:
-                self._lock(*lock[:4], now_s)
+                self._lock(*lock[:4], now_s, lock.since_s)
             return
         if ack.type == AcknowledgeType.RETURN:
             for page, index in self._find_all(offsets):
@@ -452,7 +479,8 @@ class QueueState:
     def expire_unread(self, stop: int, now_ms: int) -> None:
         """Move the cursor past records that were deleted before the queue read them."""
         if self.cursor < stop:
-            self._count_expired(stop - self.cursor, now_ms)
+            if count := self.count_unread(stop):
+                self._count_expired(count, now_ms)
             self.cursor = stop
 
     def _count_expired(self, count: int, now_ms: int) -> None:

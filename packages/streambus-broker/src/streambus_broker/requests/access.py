@@ -131,6 +131,11 @@ def queue(request: Any) -> Iterator[Resource]:
         yield Resource("topic", topic)
 
 
+def queue_topic(request: Any) -> Iterable[Resource]:
+    """A queue's group, and the one topic that the request names."""
+    return Resource("group", request.group), Resource("topic", request.topic)
+
+
 def read_group(request: Any) -> Iterable[Resource]:
     """The group whose offsets a transaction commits, if any.
 

@@ -25,6 +25,7 @@ if TYPE_CHECKING:
     from streambus_protocol import (
         CreateQueueRequest,
         DescribeQueueRequest,
+        ListJobsRequest,
         QueueAcknowledgeRequest,
         QueueFetchRequest,
         QueuePartitionStatus,
@@ -115,6 +116,10 @@ class QueuesApi:
     def describe(self, _call: Call, request: DescribeQueueRequest) -> Awaitable[Any]:
         """Handle DESCRIBE_QUEUE."""
         return self.service.describe(request)
+
+    def list_jobs(self, _call: Call, request: ListJobsRequest) -> Awaitable[Any]:
+        """Handle LIST_JOBS."""
+        return self.service.list_jobs(request)
 
     def redrive(self, _call: Call, request: RedriveQueueRequest) -> Awaitable[Any]:
         """Handle REDRIVE_QUEUE."""

@@ -352,6 +352,7 @@ def queue_rows(api: QueuesApi) -> Iterable[ApiHandler]:
             ApiKey.REDRIVE_QUEUE, api.redrive, _MANAGE, access.group, diff.queue_redriven,
             also_needs=lambda request: access.reset(request.partitions),
         ),
+        _client(ApiKey.LIST_JOBS, api.list_jobs, _READ, access.queue_topic, _UNAUDITED),
         _broker(ApiKey.READ_QUEUE_STATE, api.read_state, _OPERATE, access.broker, _UNAUDITED),
         _broker(ApiKey.WRITE_QUEUE_STATE, api.write_state, _OPERATE, access.broker, _UNAUDITED),
         _broker(ApiKey.WRITE_DEAD_LETTERS, api.write_letters, _OPERATE, access.broker, _UNAUDITED),

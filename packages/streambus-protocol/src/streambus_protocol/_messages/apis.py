@@ -87,6 +87,7 @@ class ApiKey(IntEnum):
     CREATE_QUEUE = 92
     DESCRIBE_QUEUE = 93
     REDRIVE_QUEUE = 94
+    LIST_JOBS = 95
     REPLICA_FETCH = 100
     REPLICA_PROGRESS = 101
     KEEPALIVE = 102
@@ -227,8 +228,9 @@ APIS: dict[int, Api] = {
             ApiKey.QUEUE_ACKNOWLEDGE, 0, 0, qm.QueueAcknowledgeRequest, qm.QueueAcknowledgeResponse
         ),
         Api(ApiKey.CREATE_QUEUE, 0, 0, qm.CreateQueueRequest, qm.QueueResult),
-        Api(ApiKey.DESCRIBE_QUEUE, 0, 0, qm.DescribeQueueRequest, qm.DescribeQueueResponse),
+        Api(ApiKey.DESCRIBE_QUEUE, 0, 1, qm.DescribeQueueRequest, qm.DescribeQueueResponse),
         Api(ApiKey.REDRIVE_QUEUE, 0, 0, qm.RedriveQueueRequest, qm.RedriveQueueResponse),
+        Api(ApiKey.LIST_JOBS, 0, 0, qm.ListJobsRequest, qm.ListJobsResponse),
         Api(ApiKey.REPLICA_FETCH, 0, 2, cm.ReplicaFetchRequest, cm.ReplicaFetchResponse),
         Api(ApiKey.REPLICA_PROGRESS, 0, 1, cm.ReplicaProgressRequest, cm.NoResponse),
         Api(ApiKey.KEEPALIVE, 0, 3, cm.KeepaliveRequest, cm.KeepaliveResponse),

@@ -192,6 +192,9 @@ class QueuePartitionStatus(NamedTuple):
     ``expired_ms``: when unfinished records last expired. Both are -1 for none. ``limit``: the limit
     that stops new deliveries: ``locks``, ``waiting``, ``blocked``, ``failed`` or empty.
     ``problem``: why state or dead letters cannot be written.
+
+    ``behind_transaction``: records in or after an open transaction, which count as blocked.
+    ``suspects``: available records that a member gets only one at a time.
     """
 
     topic: str
@@ -211,6 +214,8 @@ class QueuePartitionStatus(NamedTuple):
     expired_ms: Int64
     limit: str
     problem: str | None
+    behind_transaction: Annotated[Int64, Since(1)] = 0
+    suspects: Annotated[Int64, Since(1)] = 0
 
     @property
     def unfinished(self) -> int:
@@ -250,6 +255,51 @@ class RedriveQueueResponse(NamedTuple):
     """The results, in request order."""
 
     partitions: tuple[RedrivenPartition, ...]
+
+
+class ListJobsRequest(NamedTuple):
+    """Ask a leader for up to ``jobs_max`` records of a queue, from ``start_offset`` on.
+
+    ``state`` is ``running``, ``delayed`` or ``dead``. The request locks nothing.
+    """
+
+    group: str
+    topic: str
+    partition: Int32
+    state: str
+    start_offset: Int64
+    jobs_max: UInt16
+
+
+class ListedJob(NamedTuple):
+    """A record of a queue, with the number of its failed attempts.
+
+    A delayed record has ``due_ms``, and a running one ``member_id`` and ``running_ms``; otherwise
+    they are -1 or nil. ``key`` and ``value`` are cut after 4,096 bytes. ``size_bytes`` is their
+    uncut size together, or -1 if the record was deleted or does not decode.
+    """
+
+    offset: Int64
+    failures: UInt16
+    due_ms: Int64
+    member_id: str | None
+    running_ms: Int64
+    timestamp_ms: Int64
+    key: bytes | None
+    value: bytes | None
+    size_bytes: Int64
+
+
+class ListJobsResponse(NamedTuple):
+    """Jobs by ascending offset. The leader limits its work, and may return fewer than it has.
+
+    ``next_offset`` continues the list; it is -1 at the end.
+    """
+
+    error: UInt16
+    detail: str | None
+    jobs: tuple[ListedJob, ...]
+    next_offset: Int64
 
 
 # --- between brokers ------------------------------------------------------------------------------

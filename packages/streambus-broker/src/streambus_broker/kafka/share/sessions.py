@@ -76,7 +76,7 @@ class ShareSessions:
         own = self._by_connection.setdefault(connection, {})
         if len(own) >= SESSIONS_MAX and key not in own:
             raise _limit_error()
-        owner = self._remove(key).owner if key in self._sessions else Session()
+        owner = self._remove(key).owner if key in self._sessions else Session(key[1])
         own[key] = self._sessions[key] = ShareSession(connection, owner)
         return own[key]
 
