@@ -87,6 +87,44 @@ def test_commands_show_and_change_a_queue(broker):
     assert as_json(broker, "group list") == []
 
 
+def test_jobs_are_listed_in_pages(broker):
+    page = as_json(broker, "group jobs mail --state dead --limit 1")
+    assert [(each["offset"], each["value"]) for each in page["jobs"]] == [(1, "job")]
+    page = as_json(broker, f"group jobs mail --state dead --cursor {page['next_cursor']}")
+    assert ([each["offset"] for each in page["jobs"]], page["next_cursor"]) == ([2], None)
+    with Producer(broker.address) as producer:
+        producer.send("jobs", b"a\n\x1b[2J\xff", delay_ms=DAY_MS)
+    table = run_line("streambus group jobs mail --state delayed", broker.address).stdout
+    assert table.splitlines()[2].endswith(rb"a\n\x1b[2J\xff")
+    site = ConsoleClient(broker.http_address)
+    assert "jobs[0] at 2" in site.get("jobs", name="mail", state="dead").text
+    assert site.get("jobs", name="none").status == 404
+    for wrong in ("state", "cursor", "topic"):
+        assert site.get("jobs", name="mail", **{wrong: "x"}).status == 400
+
+
+def test_describe_explains_why_jobs_do_not_run(broker):
+    async def crash():
+        host, port = broker.address.split(":")
+        link = await connect(host, int(port), cluster_id=None, expect=None, timeout_s=60)
+        assert await Member(link, "mail").fetch(wait_ms=30_000)
+        link.close()
+
+    with Admin(broker.address) as admin, Producer(broker.address) as producer:
+        admin.alter_group_settings("mail", {"attempts_max": 2, "retry_wait_ms": 0})
+        asyncio.run(crash())
+        wait_until(lambda: admin.describe_queue("mail").partitions[0].suspects)
+        with producer.transaction() as transaction:
+            transaction.send("jobs", b"open")
+            transaction.flush()
+            for text in (
+                run_line("streambus group describe mail", broker.address).stdout.decode(),
+                ConsoleClient(broker.http_address).get("group", name="mail").text,
+            ):
+                assert "each member runs only one" in text
+                assert "streambus transaction list" in text
+
+
 def test_problems_and_lost_records_are_shown(broker):
     run_line("streambus topic delete jobs.dead --yes", broker.address)
     asyncio.run(work(broker.address, (REJECT,)))
@@ -153,6 +191,17 @@ def test_permissions_apply_to_admin_and_to_another_brokers_console(tmp_path, cap
             page = site.get("group", name="mail")
             assert "unknown or hidden" in page.text
             assert "payroll" not in page.source + repr(owner.describe_queue("mail"))
+            admin.alter_topic("jobs", config={"delay_ms_max": DAY_MS})
+            admin.alter_grants("watcher", add=["monitor"])
+            with Producer(leader.address, security=certificates.user("admin")) as producer:
+                for topic in ("jobs", "payroll"):
+                    producer.send(topic, f"in {topic}".encode(), delay_ms=DAY_MS)
+            page = site.get("jobs", name="mail", state="delayed")
+            assert "in jobs The list leaves out 1 partition" in page.text
+            assert "payroll" not in page.source
+            site = ConsoleClient(other.http_address, certificates.user("watcher").context())
+            wait_until(lambda: site.get("group", name="mail").status == 200)
+            assert site.get("jobs", name="mail", state="delayed").status == 403
 
 
 def test_running_member_is_shown_and_outlasts_a_repeated_create(broker):

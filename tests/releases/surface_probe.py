@@ -44,6 +44,7 @@ JSON_COMMANDS = [
     *(f"topic {words}" for words in ("list", "describe t", "offsets t")),
     *(f"cluster {word}" for word in ("info", "health", "members", "settings", "upgrade")),
     *(f"group {words}" for words in ("list", "describe g", "offsets g", "describe q", "redrive q")),
+    "group jobs q",
     *("schema list", "schema show t-value", "transaction list", "link list"),
     *("consume t --exit", "bench --records 5 --sends 2"),
 ]

@@ -17,7 +17,7 @@ from axe_playwright_python.base import AXE_FILE_PATH
 from playwright.sync_api import Error, expect, sync_playwright
 
 from streambus_broker.embedded import EmbeddedBroker
-from streambus_client import Admin, Producer
+from streambus_client import Admin, Producer, QueueConsumer
 from tests.broker.conftest import config_for
 from tests.broker.console.chromium import CHROMIUM, FLAGS
 from tests.broker.console.conftest import HOSTILE, LONG_NAME, ConsoleClient
@@ -201,6 +201,34 @@ def test_a_topic_is_created_with_the_keyboard_alone(page: Page, tmp_path: Path) 
         expect(page.locator("h1")).to_have_text("made-here")
         expect(page.locator(".empty").first).to_contain_text("The topic is empty")
         page.goto("about:blank")  # else its next refresh may find the broker gone, and log an error
+
+
+def test_a_queues_jobs_are_paged_and_opened(browser: Browser, tmp_path: Path) -> None:
+    with (
+        EmbeddedBroker(config_for(tmp_path, http="127.0.0.1:0")) as broker,
+        Admin(broker.address) as admin,
+        Producer(broker.address) as producer,
+        browser.new_context() as context,
+    ):
+        admin.create_queue("mail", "jobs")
+        for number in range(54):
+            producer.submit("jobs", HOSTILE.encode(), delay_ms=3_600_000 if number > 1 else None)
+        producer.flush()
+        context.add_init_script(path=AXE_FILE_PATH)
+        page = context.new_page()
+        with QueueConsumer(broker.address, "jobs", group="mail") as queue:
+            queue.reject(queue.poll(1, timeout=60)[0])
+            queue.commit()
+            assert queue.poll(1, timeout=60)
+            page.goto(ConsoleClient(broker.http_address).url("group", name="mail"))
+            for link, offset in (("Running", 1), ("Dead", 0), ("Delayed", 2), ("Next page", 52)):
+                page.get_by_role("link", name=link).click()
+                expect(page.locator(".jobs td.name").first).to_have_text(f"jobs[0] at {offset}")
+                expect(page.locator(".jobs td.value").first).to_contain_text("<img src=x onerror")
+        page.wait_for_load_state()
+        assert violations(page) == []
+        page.get_by_role("link", name="jobs[0] at 53").click()
+        expect(page.locator("#record h2")).to_contain_text("0:53")
 
 
 def test_a_dead_letter_is_traced_and_replayed_once(browser: Browser, tmp_path: Path) -> None:

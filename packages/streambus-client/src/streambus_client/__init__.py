@@ -30,6 +30,7 @@ if TYPE_CHECKING:
     )
     from streambus_client._admin.imports import ImportPosition, LogSlice
     from streambus_client._admin.links import LinkStatus, LinkTopic
+    from streambus_client._admin.queue_jobs import JobInfo, JobPage
     from streambus_client._admin.queues import (
         QueueCounts,
         QueueInfo,
@@ -143,6 +144,8 @@ __all__ = [
     "HealthProblem",
     "ImportPosition",
     "Importer",
+    "JobInfo",
+    "JobPage",
     "Json",
     "LinkStatus",
     "LinkTopic",
@@ -212,6 +215,8 @@ _HOMES = {
     "GroupPartitionInfo": "streambus_client._admin.groups",
     "GroupListing": "streambus_client._admin.groups",
     "GroupInfo": "streambus_client._admin.groups",
+    "JobInfo": "streambus_client._admin.queue_jobs",
+    "JobPage": "streambus_client._admin.queue_jobs",
     "QueueCounts": "streambus_client._admin.queues",
     "QueueInfo": "streambus_client._admin.queues",
     "QueuePartitionInfo": "streambus_client._admin.queues",

@@ -97,6 +97,7 @@ class MemberInfo:
         rack: its rack, or None.
         topics: the topic names and patterns that the member subscribes to.
         state: ``reading``, or ``stalled``: processing one record for longer than a minute.
+            A queue's members are always ``reading``.
         busy_ms: how long its program has been processing one record.
         silent_ms: the time since its last heartbeat; -1 in Kafka's classic groups.
     """
@@ -252,10 +253,12 @@ def describe_group(
 
 def members_of(group: GroupDescription) -> tuple[MemberInfo, ...]:
     """Convert the members of a description."""
+    can_stall = group.kind != SHARE_KIND  # a queue's long job delays no other
     return tuple(
         MemberInfo(
             each.member_id, each.member_name, each.client_id, each.host, each.rack, each.topics,
-            "stalled" if each.busy_ms >= STALLED_MS else "reading", each.busy_ms, each.silent_ms,
+            "stalled" if can_stall and each.busy_ms >= STALLED_MS else "reading",
+            each.busy_ms, each.silent_ms,
         )
         for each in group.members
     )  # fmt: skip

@@ -27,7 +27,7 @@ class QueueCounts:
         available: ready for delivery, or not yet read by the queue.
         acquired: locked by a member.
         waiting: delayed, or in backoff.
-        blocked: behind an unfinished record of the same key.
+        blocked: behind an unfinished record of the same key, or behind an open transaction.
         failed: not to be retried, with a dead letter that is not written yet.
         dead: dead-lettered or given up, and still available for a redrive.
         accepted: the total that members finished.
@@ -63,11 +63,14 @@ class QueuePartitionInfo(QueueCounts):
         topic: the partition's topic.
         partition: its number.
         offset: the first unfinished offset.
-        latest: the offset after the last record that the queue can read.
+        latest: the offset after the partition's last record.
         oldest_age_ms: the age of the first unfinished record, even a delayed one; None for none.
         limit: the limit that stops new deliveries: ``locks``, ``waiting``, ``blocked``, ``failed``
             or None.
         problem: why state or dead letters cannot be written, or None.
+        behind_transaction: the blocked records that are in or after an open transaction.
+        suspects: the available records that may have crashed their members. A member gets only one
+            of them at a time.
     """
 
     topic: str
@@ -77,6 +80,8 @@ class QueuePartitionInfo(QueueCounts):
     oldest_age_ms: int | None
     limit: str | None
     problem: str | None
+    behind_transaction: int = 0
+    suspects: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -158,6 +163,8 @@ def _partition_info(status: QueuePartitionStatus, now_ms: int) -> QueuePartition
         oldest_age_ms=status.oldest_age_ms(now_ms),
         limit=status.limit or None,
         problem=status.problem,
+        behind_transaction=status.behind_transaction,
+        suspects=status.suspects,
     )
 
 

@@ -228,6 +228,8 @@ class QueueNetwork:
         core, session, backoff = self.core, self._session, self._session.backoff()
         while not core.closing:
             has_responded = False
+            with self.lock:
+                core.membership.job_started_at = core.ledger.oldest_start()
             try:
                 heartbeat = send_heartbeat(session, core.membership, backoff.failures)
                 has_responded = await self._runner.run(heartbeat)

@@ -23,6 +23,7 @@ from streambus_client._admin.grants import (
     alter_quota,
     revoke_certificates,
 )
+from streambus_client._admin.group_settings import configure_group
 from streambus_client._admin.groups import (
     delete_group,
     describe_group,
@@ -38,11 +39,11 @@ from streambus_client._admin.links import (
 )
 from streambus_client._admin.queue_creation import create_queue
 from streambus_client._admin.queue_definition import define_queue
+from streambus_client._admin.queue_jobs import list_jobs
 from streambus_client._admin.queues import describe_queue, redrive_queue
 from streambus_client._admin.reassignments import (
     alter_broker_settings,
     alter_cluster,
-    alter_group_settings,
     copy_progress,
     rebalance,
     replace_broker,
@@ -91,6 +92,7 @@ if TYPE_CHECKING:
     )
     from streambus_client._admin.groups import GroupInfo, GroupListing
     from streambus_client._admin.links import LinkStatus
+    from streambus_client._admin.queue_jobs import JobPage
     from streambus_client._admin.queues import QueueInfo, RedriveResult
     from streambus_client._admin.reassignments import ClusterSetting, CopyProgress, ReplicaMove
     from streambus_client._admin.replica_check import ReplicaDifference
@@ -533,6 +535,8 @@ class Admin(Client):
     ) -> tuple[ClusterSetting, ...]:
         """Change a group's settings; return all of them, with the source ``group`` or ``default``.
 
+        A missing group or dead letter topic, and a queue's setting on a consumer group, are logged.
+
         Args:
             name: the group, which need not exist. Its settings expire after
                 ``group_retention_ms`` without the group; those of a queue are deleted with it.
@@ -540,11 +544,12 @@ class Admin(Client):
                 ``assignment_interval_ms``, or a queue's, such as ``attempts_max``; None resets one.
 
         Raises:
+            InvalidArgumentError: the queue reads the given ``dead_letter_topic``.
             InvalidSettingError: a setting is unknown or out of range.
             BrokerError: the cluster is below level 5.
         """
         deadline = self._deadline()
-        return self._run(alter_group_settings(self._session, name, settings, deadline))
+        return self._run(configure_group(self._session, name, settings, deadline))
 
     def delete_group(self, name: str, *, validate_only: bool = False) -> None:
         """Delete an empty group and its offsets, or a queue and its state; topics remain.
@@ -675,6 +680,39 @@ class Admin(Client):
         """
         deadline = self._deadline()
         return self._run(describe_queue(self._session, name, wall_clock_ms(), deadline))
+
+    def list_jobs(
+        self,
+        name: str,
+        state: Literal["running", "delayed", "dead"],
+        *,
+        topic: TopicLike | None = None,
+        limit: int = 100,
+        cursor: str | None = None,
+    ) -> JobPage:
+        """List a page of a queue's jobs, without locking them or using an attempt.
+
+        A job that keeps its state appears on exactly one page.
+
+        Args:
+            name: the queue's group.
+            state: ``running`` jobs are locked by a member. ``delayed`` jobs wait for their delivery
+                time or a retry. ``dead`` jobs are not retried without a redrive.
+            topic: only this one of the queue's topics.
+            limit: the most jobs to return, from 1 to 10,000.
+            cursor: the previous page's ``next_cursor``, or any ``TOPIC:PARTITION:OFFSET``.
+
+        Raises:
+            GroupNotFoundError: the group does not exist.
+            WrongGroupKindError: the group is not a queue.
+            NotAllowedError: the caller may not read the group, or a topic that has such jobs.
+            ClientError: a leader could not be reached, or its release cannot list jobs.
+        """
+        only = None if topic is None else topic_name(topic)
+        operation = list_jobs(
+            self._session, name, state, self._deadline(), topic=only, limit=limit, cursor=cursor
+        )
+        return self._run(operation)
 
     def redrive_queue(self, name: str, *, validate_only: bool = False) -> RedriveResult:
         """Make a queue's dead records available again, with new attempts, to this queue only.

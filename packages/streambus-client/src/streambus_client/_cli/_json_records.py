@@ -26,9 +26,9 @@ def record_as_json(record: Record) -> str:
         "partition": record.partition,
         "offset": record.offset,
         "timestamp_ms": record.timestamp_ms,
-        "key": _encode_field(record.key),
-        "value": _encode_field(record.value),
-        "headers": [[name, _encode_field(value)] for name, value in record.headers],
+        "key": encode_field(record.key),
+        "value": encode_field(record.value),
+        "headers": [[name, encode_field(value)] for name, value in record.headers],
     }
     return dump_json(document)
 
@@ -79,7 +79,8 @@ class Json(bytes):
     __slots__ = ()
 
 
-def _encode_field(data: bytes | None) -> object:
+def encode_field(data: bytes | None) -> object:
+    """Convert a key, a value or a header's value to its JSON form."""
     if data is None:
         return None
     if isinstance(data, Json):

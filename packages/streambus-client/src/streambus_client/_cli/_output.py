@@ -70,10 +70,8 @@ def format_cell(value: Any) -> str:
 
 def drop_empty_columns(rows: Sequence[Mapping[str, Any]]) -> list[dict[str, Any]]:
     """Omit columns that are None in every row, to fit narrow terminals."""
-    return [
-        {name: value for name, value in row.items() if any(one[name] is not None for one in rows)}
-        for row in rows
-    ]
+    used = {name for row in rows for name, value in row.items() if value is not None}
+    return [{name: value for name, value in row.items() if name in used} for row in rows]
 
 
 def to_json_value(value: str) -> str | int | bool:

@@ -176,6 +176,7 @@ class Membership:
             once the coordinator has confirmed it.
         release_at: When to release all partitions because the workers have failed; otherwise
             infinite.
+        job_started_at: When a queue's member started its oldest unfinished job; otherwise infinite.
     """
 
     def __init__(
@@ -194,7 +195,7 @@ class Membership:
         self._kind = kind
         self._warn = warn
         self.wanted_session_ms: int | None = None
-        self.release_at = math.inf
+        self.release_at = self.job_started_at = math.inf
         self._acknowledged_s = 0.0  # the send time of the last acknowledged heartbeat
         self.leader_epoch_of = leader_epoch_of
         self.group = group
@@ -442,6 +443,8 @@ class Membership:
 
     def busy_s(self, now: float) -> float:
         """How long the program, or its slowest worker, has spent on one record; 0 if idle."""
+        if now - self.job_started_at >= BUSY_REPORTED_S:
+            return now - self.job_started_at
         if slowest := self._slowest_worker():
             return max(now - slowest[0], 0.0)
         is_busy = self._stalled_at or any(claim.in_progress for claim in self.active_claims())

@@ -21,6 +21,7 @@ from streambus_broker.http.console.downloads import Download
 from streambus_broker.http.console.export import IncompleteExportError, export_records
 from streambus_broker.http.console.forms import change
 from streambus_broker.http.console.group_page import group_page
+from streambus_broker.http.console.jobs_page import jobs_page
 from streambus_broker.http.console.live import stream_records
 from streambus_broker.http.console.overview import overview
 from streambus_broker.http.console.page_request import NotFoundError, PageRequest
@@ -57,6 +58,7 @@ _STATUS = {
     ErrorCode.UNKNOWN_TOPIC: 404,
     ErrorCode.UNKNOWN_GROUP: 404,
     ErrorCode.INVALID_REQUEST: 400,
+    ErrorCode.WRONG_GROUP_KIND: 400,
 }
 _FRAGMENTS = {
     "overview": ("lists",),
@@ -71,6 +73,7 @@ _PAGES: dict[str, View] = {
     "schemas": subjects_page,
     "schema": schema_page,
     "group": group_page,
+    "jobs": jobs_page,
     "broker": broker_page,
     "access": access_page,
     "audit": audit_page,

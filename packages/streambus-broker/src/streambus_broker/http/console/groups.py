@@ -160,7 +160,9 @@ class Group(NamedTuple):
 
     @property
     def stalled(self) -> tuple[GroupMember, ...]:
-        """Members that have spent `STALLED_MS` on one record."""
+        """Members that have spent `STALLED_MS` on one record; none in a queue."""
+        if self.queue is not None:
+            return ()
         return tuple(each for each in self.known.members if each.busy_ms >= STALLED_MS)
 
     @property

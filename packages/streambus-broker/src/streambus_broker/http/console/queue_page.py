@@ -21,7 +21,7 @@ _STATES = {
     "available": "ready for delivery",
     "acquired": "locked by a member",
     "waiting": "delayed, or in backoff",
-    "blocked": "behind a record of the same key",
+    "blocked": "behind a record of the same key, or an open transaction",
     "failed": "the dead letter is not written yet",
     "dead": "can be redriven",
 }
@@ -61,7 +61,25 @@ def _verdict(group: Group, queue: QueueStatus, counts: Counter[str]) -> str:
     if not group.lag:
         return f"The queue has no unfinished records.{dead}"
     members = "" if group.known.member_count else ", and no members"
-    return f"The queue has {counted(group.lag, 'unfinished record')}{members}.{dead}"
+    return (
+        f"The queue has {counted(group.lag, 'unfinished record')}{members}.{_causes(queue)}{dead}"
+    )
+
+
+def _causes(queue: QueueStatus) -> str:
+    """Explain why members may be idle beside unfinished records."""
+    text, statuses = "", queue.partitions.values()
+    if count := sum(each.behind_transaction for each in statuses):
+        text += (
+            f" {counted(count, 'record waits', 'records wait')} for an open transaction:"
+            " see “streambus transaction list”."
+        )
+    if count := sum(each.suspects for each in statuses):
+        text += (
+            f" {counted(count, 'available record')} may have crashed a member;"
+            " each member runs only one such record at a time."
+        )
+    return text
 
 
 async def _redrive(page: PageRequest, form: Mapping[str, str], sure: bool) -> Outcome:

@@ -29,6 +29,7 @@ from streambus_client._cli._output import format_duration, write_object, write_r
 from streambus_client._cli._positions import LastRecords
 from streambus_client._cli._runner import ExitCode, print_message
 from streambus_client._cli.commands.queue import create, redrive, write_queue
+from streambus_client._cli.commands.queue_jobs import jobs
 from streambus_client._types import Timestamp
 from streambus_client.errors import GroupNotFoundError
 from streambus_client.inputs import options
@@ -44,6 +45,7 @@ app = typer.Typer(
 Name = Annotated[str, typer.Argument(metavar="GROUP", help="The group.")]
 
 app.command()(create)
+app.command()(jobs)
 app.command()(redrive)
 
 

@@ -144,6 +144,16 @@ def write_queue(queue: QueueInfo, facts: dict[str, Any], output: Output) -> None
     for each in queue.partitions:
         if each.problem:
             typer.echo(f"problem in {each.topic}[{each.partition}]: {each.problem}")
+    if count := sum(each.behind_transaction for each in queue.partitions):
+        typer.echo(
+            f"{count} blocked record(s) wait for an open transaction:"
+            " see `streambus transaction list`"
+        )
+    if count := sum(each.suspects for each in queue.partitions):
+        typer.echo(
+            f"{count} available record(s) may have crashed their members, so each member runs only"
+            " one of them at a time; more members finish them sooner"
+        )
 
 
 def _counts(of: QueueInfo | QueuePartitionInfo) -> dict[str, Any]:
