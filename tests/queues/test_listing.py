@@ -137,7 +137,8 @@ async def test_member_reports_its_long_job_without_being_stalled(world):
         await asyncio.sleep(70)
         [member] = (await world.admin.describe_queue(world.group)).members
         assert (round(member.busy_ms / 1000), member.state) == (70, "reading")
-        assert [each.member_id for each in await listed(world, "running")] == [member.member_id]
+        [job] = await listed(world, "running")
+        assert (job.member_id, job.host) == (member.member_id, member.host)
         queue.done(record)
         await asyncio.sleep(5)
         assert (await world.admin.describe_queue(world.group)).members[0].busy_ms == 0
@@ -162,15 +163,17 @@ async def test_delay_header_is_honoured_unless_delays_were_turned_off(world):
 async def test_jobs_behind_an_open_transaction_are_unfinished(world):
     await world.create()
     async with client(world, AsyncProducer) as producer, producer.transaction() as transaction:
-        await transaction.send("jobs", b"open")
-        await transaction.flush()
+        for _ in range(4):  # more than a transaction buffers
+            await transaction.send("jobs", bytes(400_000))
+        await asyncio.sleep(1)
         await world.send(50)
+        [written] = [each.latest for each in await world.admin.offsets("jobs")]
         [found] = (await world.admin.describe_queue(world.group)).partitions
-        assert (found.available, found.blocked, found.behind_transaction) == (0, 51, 51)
-        assert (await world.admin.describe_group(world.group)).lag == 51
+        assert (found.available, found.blocked, found.behind_transaction) == (0, written, written)
+        assert (await world.admin.describe_group(world.group)).lag == written > 50
     await asyncio.sleep(1)
     status = await world.status()
-    assert (status.available, status.blocked) == (51, 0)
+    assert (status.available, status.blocked) == (54, 0)
 
 
 @pytest.mark.parametrize("is_purged", [True, False])

@@ -115,8 +115,9 @@ def test_describe_explains_why_jobs_do_not_run(broker):
         asyncio.run(crash())
         wait_until(lambda: admin.describe_queue("mail").partitions[0].suspects)
         with producer.transaction() as transaction:
-            transaction.send("jobs", b"open")
-            transaction.flush()
+            for _ in range(4):  # more than a transaction buffers
+                transaction.send("jobs", bytes(400_000))
+            wait_until(lambda: admin.describe_queue("mail").blocked)
             for text in (
                 run_line("streambus group describe mail", broker.address).stdout.decode(),
                 ConsoleClient(broker.http_address).get("group", name="mail").text,

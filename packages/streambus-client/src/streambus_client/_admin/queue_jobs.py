@@ -43,6 +43,7 @@ class JobInfo:
         failures: the number of its failed attempts.
         due_ms: when a delayed job becomes available, in milliseconds since 1970; otherwise None.
         member_id: the member that holds a running job; otherwise None.
+        host: where that member connects from; None if the coordinator does not know it.
         running_ms: how long that member has held it at the present leader; otherwise None.
         timestamp_ms: the record's timestamp; None if it is unknown.
         key: the first 4,096 bytes of its key.
@@ -57,6 +58,7 @@ class JobInfo:
     failures: int
     due_ms: int | None
     member_id: str | None
+    host: str | None
     running_ms: int | None
     timestamp_ms: int | None
     key: bytes | None
@@ -108,7 +110,7 @@ def list_jobs(
     rest = group._replace(partitions=tuple(each for each in chosen if each[:2] >= first))
     statuses, _ = yield from fetch_statuses(session, rest, deadline)
     jobs: list[JobInfo] = []
-    is_full = False
+    hosts, is_full = {each.member_id: each.host for each in group.members}, False
     for status in statuses:
         where = TopicPartition(status.topic, status.partition)
         offset = first_offset if where == first else 0
@@ -119,7 +121,7 @@ def list_jobs(
             response = yield from request_leader(
                 session, where, request, _error_of, deadline, repeatable=True
             )
-            jobs += (_job_info(where, each) for each in response.jobs)
+            jobs += (_job_info(where, each, hosts.get(each.member_id)) for each in response.jobs)
             offset, is_full = response.next_offset, len(jobs) >= limit or session.clock() >= until_s
     return JobPage(tuple(jobs), None, hidden)
 
@@ -133,7 +135,7 @@ def _parse_cursor(cursor: str | None) -> tuple[TopicPartition, int]:
     return TopicPartition(found[1], int(found[2])), int(found[3])
 
 
-def _job_info(where: TopicPartition, job: ListedJob) -> JobInfo:
+def _job_info(where: TopicPartition, job: ListedJob, host: str | None) -> JobInfo:
     fields = job._asdict()
     fields.update({key: None for key, each in fields.items() if type(each) is int and each == -1})
-    return JobInfo(*where, **fields)
+    return JobInfo(*where, host=host, **fields)

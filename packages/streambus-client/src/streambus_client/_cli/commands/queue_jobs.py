@@ -78,6 +78,7 @@ def _table_row(job: JobInfo, now_s: float) -> dict[str, Any]:
         "due_in": None if due_ms is None else format_duration(max(0, due_ms / 1000 - now_s)),
         "running": None if job.running_ms is None else format_duration(job.running_ms / 1000),
         "member": job.member_id and _escape(job.member_id),
+        "host": job.host,
         "key": _preview(job.key),
         "value": "(cannot be read)" if job.size_bytes is None else _preview(job.value),
     }
