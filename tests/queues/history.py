@@ -23,6 +23,7 @@ class Delivery:
         held_ms: When the member sent the latest acknowledgement that was confirmed.
         ending: The acknowledgement that may have ended the lock.
         confirmed_ms: When ``ending`` was confirmed.
+        reclaims: Whether the member may have lost the lock, and reclaimed it to acknowledge.
     """
 
     member: str
@@ -34,6 +35,7 @@ class Delivery:
     ending: AcknowledgeType | None = None
     delay_ms: int = -1
     confirmed_ms: float = math.inf
+    reclaims: bool = False
 
     def confirm(self, kind, sent_ms, now_ms):
         self.held_ms = sent_ms
@@ -46,6 +48,15 @@ class Delivery:
     def follows(self, other):
         """Whether this lock certainly existed after the other was granted."""
         return max(self.asked_ms, self.held_ms) > other.received_ms
+
+    def follows_end_of(self, other):
+        """Whether this lock certainly existed after the other's confirmed ending, if it has one."""
+        return max(self.asked_ms, self.held_ms) > other.granted_ms
+
+    @property
+    def granted_ms(self):
+        """The lock that the member acknowledged was granted no later."""
+        return self.confirmed_ms if self.reclaims and self.held_ms else self.received_ms
 
 
 def require(condition, invariant, *evidence):
@@ -91,7 +102,7 @@ class QueueHistory:
                 )
             for one, other in permutations(self.of(record), 2):
                 require(not _overlap(one, other), "a record had two locks", one, other)
-                if other.follows(one):
+                if other.follows_end_of(one):
                     self._check_redelivery(one, other, has_true_clocks=has_true_clocks)
             if record.key and self.settings["order"] == "key":
                 by_key[record.partition, record.key].append((due_ms, self.of(record)))
@@ -102,10 +113,13 @@ class QueueHistory:
     def _check_redelivery(self, first, again, *, has_true_clocks):
         pair = first, again
         require(not first.has_confirmed(ACCEPT), "an accepted record returned", *pair)
-        if again.received_ms >= self.redriven_ms:
+        if again.granted_ms >= self.redriven_ms:
             return
         require(not first.has_confirmed(REJECT), "a rejected record returned", *pair)
-        if first.has_confirmed(RELEASE):
+        may_be_late = (
+            again.reclaims and again.ending == ACCEPT and again.asked_ms <= first.granted_ms
+        )
+        if first.has_confirmed(RELEASE) and not may_be_late:
             require(again.job.attempt > first.job.attempt, "an attempt was forgotten", *pair)
             backoff_ms = self.settings["retry_wait_ms"] << first.job.attempt - 1
             due_ms = first.held_ms + (backoff_ms if first.delay_ms < 0 else first.delay_ms)
@@ -114,7 +128,7 @@ class QueueHistory:
 
     def _check_order(self, earlier, later, *, is_delayed):
         for one in earlier:
-            keeps_place = not is_delayed and one.received_ms < self.redriven_ms
+            keeps_place = not is_delayed and one.granted_ms < self.redriven_ms
             for other in later:
                 is_shared = _overlap(one, other) or _overlap(other, one)
                 require(not is_shared, "order: a key had two locks", one, other)
@@ -142,4 +156,4 @@ class QueueHistory:
 
 def _overlap(one, other):
     """Whether the other lock certainly existed while the first was valid."""
-    return other.follows(one) and other.received_ms < one.held_ms
+    return other.follows_end_of(one) and other.granted_ms < one.held_ms

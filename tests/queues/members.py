@@ -75,6 +75,7 @@ class ClientWorker(Worker):
                 delivery = Delivery(
                     self.process.name, record.partition, job, self._opened_ms, scenario.now_ms()
                 )
+                delivery.reclaims = True
                 held.append((record, scenario.record(delivery)))
         await _work_a_while(scenario, random)
         sent_ms = scenario.now_ms()

@@ -304,7 +304,7 @@ async def test_commit_names_exactly_the_unconfirmed_records(world):
     await world.create()
     await world.send(3)
     async with member(world) as queue:
-        confirmed, late, lost = await queue.poll(3)
+        confirmed, late, held = await queue.poll(3)
         queue.done(confirmed)
         await queue.commit()
         world.cluster.pause(world.leader())
@@ -313,11 +313,9 @@ async def test_commit_names_exactly_the_unconfirmed_records(world):
             await queue.commit(timeout=0.2)
         assert kinds(raised) == {1: RequestTimedOutError}
         await asyncio.sleep(8)
-        queue.done(lost)
-        with pytest.raises(AcknowledgeError) as raised:
-            await queue.commit()
-        assert kinds(raised) == {1: RequestTimedOutError, 2: LockLostError}
-        assert await queue.poll(3, timeout=5) == [late, lost]
+        queue.done(held)
+        await queue.commit()
+        assert (await world.status()).totals.accepted == 3
 
 
 @simulated(brokers=1)

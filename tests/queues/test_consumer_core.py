@@ -87,17 +87,23 @@ def test_a_record_that_has_failed_twice_is_polled_alone():
     assert [member.poll() for _ in range(3)] == [[0, 1, 4], [2], [3]]
 
 
-@pytest.mark.parametrize("is_redelivered", [False, True])
-def test_lost_locks_drop_unstarted_records_and_fail_started_ones(is_redelivered):
+def test_a_success_is_sent_after_a_redelivery_has_ended_its_lock():
+    member = Member()
+    member.receive((0, 5, 1))
+    task = member.core.poll(2, 0)
+    member.receive((0, 1, 2))
+    assert member.poll() == [0]
+    member.core.ledger.finish(task, ACCEPT)
+    assert [ack[2:6] for ack in member.acknowledgements()] == [(0, 2, AcknowledgeType.ACCEPT, 1)]
+
+
+def test_without_a_leader_no_record_starts_and_a_commit_fails():
     member = Member()
     core = member.core
     member.receive((0, 5, 1))
     task = core.poll(2, 0)
-    if is_redelivered:
-        member.receive((0, 1, 1))
-    else:
-        core.fetcher.on_disconnect(member.leader, ConnectionLostError("broker", "reset"), 0)
-    assert member.poll() == ([0] if is_redelivered else None)
+    core.fetcher.on_disconnect(member.leader, ConnectionLostError("broker", "reset"), 0)
+    assert member.poll() is None
     core.ledger.finish(task, ACCEPT)
     assert member.acknowledgements() == []
     with pytest.raises(AcknowledgeError) as raised:

@@ -264,6 +264,7 @@ from streambus_protocol._messages.queues import (
     ListJobsResponse,
     QueueAcknowledgeRequest,
     QueueAcknowledgeResponse,
+    QueueClaim,
     QueueFetchRequest,
     QueueFetchResponse,
     QueueOwner,
@@ -282,6 +283,7 @@ from streambus_protocol._messages.queues import (
     WriteDeadLettersRequest,
     WriteQueueStateRequest,
     WriteQueueStateResponse,
+    claim_checksum,
 )
 from streambus_protocol._messages.status import (
     BrokerCondition,
@@ -591,6 +593,7 @@ __all__ = [
     "ProtocolError",
     "QueueAcknowledgeRequest",
     "QueueAcknowledgeResponse",
+    "QueueClaim",
     "QueueFetchRequest",
     "QueueFetchResponse",
     "QueueOwner",
@@ -663,6 +666,7 @@ __all__ = [
     "api_of",
     "check_batch",
     "check_produced_batch",
+    "claim_checksum",
     "coordination_partition",
     "decode_columns",
     "decode_message",

@@ -23,7 +23,7 @@ from streambus_protocol import (
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-ENTRY_VERSION = 3
+ENTRY_VERSION = 4
 NO_MEMBER = ""
 """The owner of an unassigned partition."""
 NOT_EMPTY = -1
@@ -204,6 +204,7 @@ class QueueValue(NamedTuple):
     token: int = 0
     sequence: int = 0
     transaction_id: int = -1
+    holders: tuple[int, ...] = ()
 
     @property
     def progress(self) -> QueueProgress:

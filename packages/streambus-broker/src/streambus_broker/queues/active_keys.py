@@ -67,6 +67,11 @@ class ActiveKeys:
                 del bucket[bisect_left(bucket, key)]
         return successors
 
+    def swap(self, key: int, active: int, blocked: int) -> None:
+        """Activate a blocked offset, and put the active one first behind it."""
+        self._blocked[key].remove(blocked)
+        self._blocked[key].insert(0, active)
+
     def skip_until(self, key: int, is_tracked: Callable[[int], object]) -> None:
         """Drop a key's first blocked records, as long as they are no longer tracked."""
         for index, offset in enumerate(self._blocked.get(key, ())):

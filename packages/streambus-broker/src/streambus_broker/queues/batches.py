@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 from xxhash import xxh3_64_intdigest
 
 from streambus_broker.log.delays import delivery_times_ms, names_delay_header
-from streambus_protocol import BatchSlicer, Columns, decode_columns, iterate_batches
+from streambus_protocol import BatchSlicer, Columns, claim_checksum, decode_columns, iterate_batches
 from streambus_protocol.errors import BatchError
 
 if TYPE_CHECKING:
@@ -152,6 +152,14 @@ class Batch:
             return [0] * len(run)
         keys = columns.keys[first : first + len(run)]
         return [0 if key is None else xxh3_64_intdigest(key) >> 4 | 1 for key in keys]
+
+    def checksum_at(self, offset: int) -> int | None:
+        """A record's `claim_checksum`; None if it is missing or does not decode."""
+        if (columns := self.columns) is None or not self.first_run(offset, offset + 1):
+            return None
+        index = self.index_of(offset)
+        key = columns.keys[index] if columns.keys else None
+        return claim_checksum(columns.timestamps_ms[index], key, columns.values[index])
 
     def delivery_times_ms(self, run: range) -> Sequence[int]:
         """The delivery times of consecutive records; empty if none is delayed."""

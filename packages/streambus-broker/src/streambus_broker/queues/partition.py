@@ -10,7 +10,7 @@ import asyncio
 import math
 from typing import TYPE_CHECKING
 
-from streambus_broker.config.scoped import reset_age_ms
+from streambus_broker.config.scoped import LOCKS_MAX, reset_age_ms
 from streambus_broker.config.topics import DELAY_MS_MAX
 from streambus_broker.errors import RefusedError
 from streambus_broker.log.delayed_fetch import DelayedFetch
@@ -19,8 +19,9 @@ from streambus_broker.queues.batches import BatchReader
 from streambus_broker.queues.dead_letters import DeadLetterWriter
 from streambus_broker.queues.listing import JobListing
 from streambus_broker.queues.pages import ACQUIRED, BLOCKED, DEAD, FAILED, SUSPECT
+from streambus_broker.queues.reclaim import Holders, accept_late, relock, restore_active
 from streambus_broker.queues.scanner import LogScanner
-from streambus_broker.queues.state import QueueState
+from streambus_broker.queues.state import QueueState, lock_lost_error
 from streambus_broker.queues.state_store import SUCCESS
 from streambus_broker.queues.state_writer import StateWriter
 from streambus_protocol import (
@@ -41,7 +42,7 @@ if TYPE_CHECKING:
     from streambus_broker.partitions.replica import Replica
     from streambus_broker.queues.context import QueueContext
     from streambus_broker.queues.scanner import FetchBudget
-    from streambus_protocol import Acknowledgement, AcquiredPartition, ListJobsRequest
+    from streambus_protocol import Acknowledgement, AcquiredPartition, ListJobsRequest, QueueClaim
 
 _DIRTY_PAGES_MAX = 128
 """With more unstored pages, the partition waits for its writer, so that each change stays small."""
@@ -163,7 +164,8 @@ class SharePartition:
         self.state = state = QueueState(
             self._settings.for_queue(part.kind), part.progress, self._log.markers.count
         )
-        self.writer = StateWriter(node, self._replica, store, self.owner, state)
+        self._holders = Holders(part.holders)
+        self.writer = StateWriter(node, self._replica, store, self.owner, state, self._holders)
         self._scanner = LogScanner(context, self._log, state, self._reader)
         self._letters = DeadLetterWriter(context, self.owner, state, self._reader, self.writer)
         if context.now_ms() < 0:
@@ -191,6 +193,7 @@ class SharePartition:
         if self.writer.is_dirty:
             await asyncio.shield(self.writer.flush())
         self._spawn(self._letters.run)
+        self._holders.begin_grace(node.session_clock.now_s(), state.settings.lock_duration_ms)
         self.loaded.set_result(None)
         self.wake()
 
@@ -245,6 +248,7 @@ class SharePartition:
     def _advance(self, wanted: int) -> bool:
         """Expire locks, delays and deleted records, and scan; return whether any is available."""
         state, now_s, now_ms = self.state, self._node.session_clock.now_s(), self._context.now_ms()
+        self._holders.expire(now_s)
         if state.lock_deadline_s <= now_s:
             state.expire_locks(now_s, self._context.failure_time_ms())
             self.writer.flush()
@@ -265,7 +269,8 @@ class SharePartition:
         if state.has_finished_keys:
             self.writer.flush()
         due_s = now_s + (state.table.next_due_ms() - now_ms) / 1000
-        self._wake_at(min(due_s, state.lock_deadline_s) if is_done else now_s)
+        due_s = min(due_s, state.lock_deadline_s, self._holders.grace_until_s)
+        self._wake_at(due_s if is_done else now_s)
         return is_current and state.available > 0
 
     def _wake_at(self, at_s: float) -> None:
@@ -297,6 +302,8 @@ class SharePartition:
         wanted = min(budget.records + budget.extra_records, state.free_locks)
         if self._node.is_lease_expired() or not self._advance(wanted):
             return None
+        if not self._holders.may_deliver(owner):
+            return None
         tracked = sum(state.table.counts)
         try:
             acquired = self._scanner.acquire(owner, budget)
@@ -307,12 +314,38 @@ class SharePartition:
         self._wake_at(0 if has_skipped_compacted else state.lock_deadline_s)
         return acquired
 
+    def add_holder(self, owner: object, holder_id: int, *, has_reclaimed: bool) -> None:
+        """Note the fetch of a member that can reclaim locks."""
+        if self._holders.add(owner, holder_id, has_reclaimed=has_reclaimed):
+            self.check()
+
+    def check_claim(self, claim: QueueClaim) -> bool | None:
+        """Whether the log has a claimed record; None until the queue has read that far."""
+        state, offset = self.state, claim.offset
+        if not 0 <= offset < self._log.next_offset:
+            return offset < 0
+        try:
+            batch = self._reader.batch_from(offset, offset + 1)
+        except StorageError as error:
+            self._fail(error)
+            return None
+        if batch is None or batch.checksum_at(offset) != claim.checksum:
+            return False
+        if offset >= state.cursor and self._holders.is_in_grace:  # the stored cursor lags
+            self._advance(state.available + offset + 1 - state.cursor)
+            return offset < state.cursor or bool(self._scanner.limit) or None
+        return True
+
     def check_acknowledgement(self, owner: object, ack: Acknowledgement) -> None:
         """Check that `acknowledge` would succeed now.
 
         Raises:
             RefusedError: It is malformed or stale, or its delay is too long.
         """
+        self._validate(ack)
+        self.state.check_locks(owner, ack)
+
+    def _validate(self, ack: Acknowledgement) -> None:
         if not (0 <= ack.start < ack.stop and ack.type in _TYPES):
             detail = "an acknowledgement needs at least one offset, and a known type"
             raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
@@ -323,19 +356,34 @@ class SharePartition:
             if not 0 <= ack.delay_ms <= limit_ms:
                 detail = f"the delay is {ack.delay_ms} ms; the topic's retention allows {limit_ms}"
                 raise RefusedError(ErrorCode.INVALID_DELAY, detail)
-        self.state.check_locks(owner, ack)
 
     def acknowledge(self, owner: object, ack: Acknowledgement) -> None:
         """Apply an acknowledgement in memory.
 
         Raises:
-            RefusedError: As for `check_acknowledgement`; nothing changed.
+            RefusedError: As for `check_acknowledgement`, unless a holder can reclaim the locks.
         """
-        self.check_acknowledgement(owner, ack)
+        self._validate(ack)
+        if not self.state.holds(owner, ack.start, ack.attempt, ack.stop - ack.start):
+            if not self._reclaim(owner, ack):
+                raise lock_lost_error(ack)
+            if ack.type == AcknowledgeType.ACCEPT:
+                return
         waits = ack.type == AcknowledgeType.RELEASE or ack.delay_ms > 0
         now_ms = self._context.failure_time_ms() if waits else 0
         self.state.acknowledge(ack, self._node.session_clock.now_s(), now_ms)
         self.wake()
+
+    def _reclaim(self, owner: object, ack: Acknowledgement) -> bool:
+        """Accept records that an owner has not locked, or else lock them; False if it may not."""
+        if owner not in self._holders or ack.stop - ack.start > LOCKS_MAX:
+            return False
+        self.wake()
+        if self._holders.is_in_grace:
+            restore_active(self.state, ack)
+        if ack.type == AcknowledgeType.ACCEPT:
+            return accept_late(self.state, owner, ack)
+        return relock(self.state, owner, ack, self._node.session_clock.now_s())
 
     def confirm(self, ack: Acknowledgement) -> QueueResult | asyncio.Future[QueueResult]:
         """The result of an applied acknowledgement.
@@ -348,6 +396,7 @@ class SharePartition:
 
     def remove_owner(self, owner: object, *, is_clean: bool) -> None:
         """End the locks of a session."""
+        self._holders.remove(owner, is_clean=is_clean)
         self.state.remove_owner(owner, self._context.failure_time_ms(), is_clean=is_clean)
         self.check()
 

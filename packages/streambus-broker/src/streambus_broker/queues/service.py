@@ -19,7 +19,7 @@ from streambus_broker.queues.batches import BatchCache
 from streambus_broker.queues.context import QueueContext
 from streambus_broker.queues.listing import check_listing
 from streambus_broker.queues.partition import SharePartition
-from streambus_broker.queues.sessions import PendingFetch, Session
+from streambus_broker.queues.sessions import UNCLAIMED, PendingFetch, Session
 from streambus_broker.queues.state_store import StateStore
 from streambus_protocol import (
     AcquiredPartition,
@@ -52,6 +52,7 @@ if TYPE_CHECKING:
         Acknowledgement,
         ListJobsRequest,
         QueueAcknowledgeRequest,
+        QueueClaim,
         QueueFetchRequest,
         RedriveQueueRequest,
     )
@@ -127,12 +128,16 @@ class QueueService:
                 del session.partitions[where]
         pending, ready = PendingFetch(self._node, call, session, request, access), []
         found = await self._open(request.group, request.partitions, session.partitions, create=True)
+        granted = await self._check_claims(request.claims, found) if request.claims else ()
+        session.holder_id = request.holder_id
+        claimed = {each[:2]: each.offset for each in request.claims}
         for where, partition in found.items():
-            if isinstance(partition, SharePartition):
-                ready.append(partition)
-                session.partitions[where] = partition
-            else:
+            if not isinstance(partition, SharePartition):
                 pending.results.append(AcquiredPartition(*where, *partition, b"", ()))
+            elif session.attach(partition, claimed.get(where)):
+                ready.append(partition)
+            else:
+                pending.results.append(AcquiredPartition(*where, *UNCLAIMED, b"", ()))
         try:
             pending.start(ready, bytes_min)
             await pending.done
@@ -143,8 +148,31 @@ class QueueService:
         results = () if session.is_closed else tuple(pending.results)
         has_suspects = session.holds_suspect or any(each.has_suspects for each in ready)
         return QueueFetchResponse(
-            0, settings.lock_duration_ms, settings.attempts_max, results, has_suspects, True
+            0,
+            settings.lock_duration_ms,
+            settings.attempts_max,
+            results,
+            has_suspects,
+            True,
+            granted=granted,
         )
+
+    async def _check_claims(
+        self,
+        claims: Sequence[QueueClaim],
+        found: dict[QueuePartition, SharePartition | QueueResult],
+    ) -> tuple[bool, ...]:
+        """Decide each claim, or else replace its partition in ``found`` by an error."""
+        granted, time_slice = [], TimeSlice(self._node.server, self._node.steady_s)
+        for claim in claims:
+            await time_slice.yield_if_expired()
+            partition, verdict = found.get(where := QueuePartition(*claim[:2])), None
+            if isinstance(partition, SharePartition):
+                verdict = partition.check_claim(claim) if partition.is_ready else None
+                if verdict is None:
+                    found[where] = partition.closed or _LOADING
+            granted.append(bool(verdict))
+        return tuple(granted)
 
     async def acknowledge(
         self, call: Call, request: QueueAcknowledgeRequest

@@ -24,6 +24,9 @@ if TYPE_CHECKING:
     PendingResult = QueueResult | asyncio.Future[QueueResult]
 
 _RESPONSE_BYTES_MAX = 4 * 1024 * 1024
+UNCLAIMED = QueueResult(
+    ErrorCode.STALE_QUEUE_STATE, "the leader or its state has changed; claim the partition again"
+)
 _LIMITS = {
     "locks": "its members hold locks_max records",
     "waiting": "the broker holds queue_waiting_records_max delayed and retrying records",
@@ -41,6 +44,7 @@ class Session:
         fetch: Its latest fetch.
         fetch_count: Rotates the partition that is served first.
         extra_records: By how much a fetch may exceed its limit, within its last batch.
+        holder_id: Identifies a member that can reclaim locks; else 0.
         is_closed: Whether it has ended.
         suspect_in: The partition of the last suspect that it acquired.
     """
@@ -49,6 +53,7 @@ class Session:
         "extra_records",
         "fetch",
         "fetch_count",
+        "holder_id",
         "is_closed",
         "member_id",
         "partitions",
@@ -59,7 +64,7 @@ class Session:
         self.member_id = member_id
         self.partitions: dict[tuple[str, int], SharePartition] = {}
         self.fetch: PendingFetch | None = None
-        self.fetch_count = self.extra_records = 0
+        self.fetch_count = self.extra_records = self.holder_id = 0
         self.is_closed = False
         self.suspect_in: SharePartition | None = None
 
@@ -70,6 +75,17 @@ class Session:
         return (
             partition is not None and not partition.closed and partition.state.holds_suspect(self)
         )
+
+    def attach(self, partition: SharePartition, claimed_offset: int | None) -> bool:
+        """Use a partition; False if the member is a holder that has not claimed this load."""
+        where = partition.owner.topic, partition.owner.partition
+        if self.holder_id and not self.is_closed:
+            if claimed_offset is None and self.partitions.get(where) is not partition:
+                return False
+            has_reclaimed = claimed_offset is None or claimed_offset < 0
+            partition.add_holder(self, self.holder_id, has_reclaimed=has_reclaimed)
+        self.partitions[where] = partition
+        return True
 
     def acknowledge(
         self, acks: Sequence[Acknowledgement], *, by_partition: bool = False
@@ -116,6 +132,8 @@ def _attempt(
     """Call a method of an acknowledgement's partition; return the error, if any."""
     try:
         if (partition := ready.get(ack[:2])) is None:
+            if session.holder_id:
+                return UNCLAIMED
             raise lock_lost_error(ack)
         method(partition, session, ack)
     except RefusedError as error:
@@ -244,7 +262,7 @@ class PendingFetch:
             self._minimum = None
             self._collect(self._partitions)
         self.complete()
-        for partition in () if self.results else self._partitions:
+        for partition in () if self.results or not self._budget.records else self._partitions:
             if partition.is_ready and (limit := partition.limit):
                 detail = f"the queue delivers no further records for now: {_LIMITS[limit]}"
                 self._add_error(partition, ErrorCode.QUEUE_LIMIT_REACHED, detail)

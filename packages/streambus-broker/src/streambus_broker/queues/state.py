@@ -5,7 +5,7 @@ Rules:
        tracked records, never the distance between offsets.
     2. A record has at most one lock, and only the lock's owner can acknowledge it.
     3. A release, an expired lock or a lost connection counts as a failed attempt. Locks are not
-       stored, so a change of leader costs no attempt.
+       stored, so a change of leader costs no attempt; `reclaim` restores them.
     4. A waiting record holds no lock, and becomes available only after its due time.
     5. In an ordered queue, one record of each key is *active*, and the others are blocked. The next
        becomes active when the end of its predecessor is stored, so failover cannot reverse them.
@@ -96,6 +96,7 @@ class QueueState:
         cursor: The first offset that was not read yet. Advance it after `add`.
         table: The tracked records.
         lock_deadline_s: No lock expires before this time.
+        succeeded: Records that an earlier attempt has finished while they had another lock.
     """
 
     def __init__(
@@ -108,6 +109,7 @@ class QueueState:
         self.cursor = progress.cursor
         self.table = PageTable()
         self.lock_deadline_s = math.inf
+        self.succeeded: set[int] = set()
         self._totals = dict(zip(QueueTotals._fields, progress.totals, strict=True))
         self._expired_ms = progress.expired_ms
         self._count_markers = count_markers
@@ -240,6 +242,13 @@ class QueueState:
         if page.keys and self._keys.add(page.base + page.slots[index], (page.keys[index],)):
             self.table.set_state(page, index, BLOCKED)
 
+    def swap_active(self, active: tuple[Page, int], blocked: tuple[Page, int]) -> None:
+        """Let a blocked record take the place of its key's available record."""
+        offsets = (page.base + page.slots[index] for page, index in (active, blocked))
+        self._keys.swap(active[0].keys[active[1]], *offsets)
+        self.table.set_state(*active, BLOCKED)
+        self._make_available(*blocked)
+
     def release_due(self, now_ms: int) -> bool:
         """End the wait of some due records; return whether all are done."""
         for _ in range(_STEP_RECORDS):
@@ -320,6 +329,10 @@ class QueueState:
 
     # --- acknowledgements ----------------------------------------------------------------------
 
+    def holds(self, owner: object, start: int, attempt: int, count: int = 1) -> bool:
+        """Whether an owner has locked consecutive records, in that attempt unless it is 0."""
+        return self._locks.holds(owner, start, start + count, attempt)
+
     def check_locks(self, owner: object, ack: Acknowledgement) -> None:
         """Check that an owner holds all records of an acknowledgement.
 
@@ -346,16 +359,23 @@ class QueueState:
         if self._suspects:
             self._suspects.difference_update(offsets)
         if ack.type == AcknowledgeType.ACCEPT:
-            for page, first, stop in self.table.spans(ack.start, ack.stop):
-                if page.keys:
-                    self._finished_keys += filter(None, page.keys[first:stop])
-                self.table.remove(page, first, stop)
-            self._totals["accepted"] += len(offsets)
+            self.accept(ack.start, ack.stop)
             return
         is_final = ack.type == AcknowledgeType.REJECT
         reason = ack.reason or ("rejected" if is_final else "released in its last attempt")
         for page, index in self._find_all(offsets):
             self._fail(page, index, None if is_final else ack.delay_ms, reason, now_ms)
+
+    def accept(self, start: int, stop: int) -> None:
+        """Finish active records that have no lock."""
+        for page, first, end in self.table.spans(start, stop):
+            if page.keys:
+                self._finished_keys += filter(None, page.keys[first:end])
+            self.table.remove(page, first, end)
+        self._totals["accepted"] += stop - start
+        if self._suspects or self.succeeded:
+            self._suspects.difference_update(range(start, stop))
+            self.succeeded.difference_update(range(start, stop))
 
     def expire_locks(self, now_s: float, now_ms: int) -> None:
         """Fail the attempts whose locks have expired."""
@@ -400,10 +420,14 @@ class QueueState:
 
     def _fail(self, page: Page, index: int, delay_ms: int | None, reason: str, now_ms: int) -> None:
         """Count a failed attempt. ``delay_ms`` is -1 for the backoff, and None for no retry."""
+        if (offset := page.base + page.slots[index]) in self.succeeded:
+            self.succeeded.remove(offset)
+            if delay_ms is not None:
+                self.accept(offset, offset + 1)
+                return
         failures = page.failures[index] = page.failures[index] + 1
         self.table.touch(page)
         if delay_ms is None or failures >= self.settings.attempts_max:
-            offset = page.base + page.slots[index]
             self._suspects.discard(offset)
             self.table.set_state(page, index, FAILED)
             if not self.settings.dead_letter_topic:

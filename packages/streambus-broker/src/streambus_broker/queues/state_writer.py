@@ -15,6 +15,7 @@ if TYPE_CHECKING:
 
     from streambus_broker.partitions.node import Node
     from streambus_broker.partitions.replica import Replica
+    from streambus_broker.queues.reclaim import Holders
     from streambus_broker.queues.state import QueueState
     from streambus_broker.queues.state_store import StateStore
     from streambus_protocol import QueueOwner
@@ -33,8 +34,15 @@ class StateWriter:
     """
 
     def __init__(
-        self, node: Node, replica: Replica, store: StateStore, owner: QueueOwner, state: QueueState
+        self,
+        node: Node,
+        replica: Replica,
+        store: StateStore,
+        owner: QueueOwner,
+        state: QueueState,
+        holders: Holders,
     ) -> None:
+        self._holders = holders
         self.transaction_id = -1
         self.problem: str | None = None
         self.stored_s = node.loop.time()
@@ -42,7 +50,9 @@ class StateWriter:
         self._replica = replica
         self._store = store
         self._state = state
-        self._last = QueueStateChange(owner, 0, state.progress, (), -1, commit=False)
+        self._last = QueueStateChange(
+            owner, 0, state.progress, (), -1, commit=False, holders=holders.ids
+        )
         self._lettered: Sequence[int] = ()
         self._wanted = asyncio.Event()
         self._next: asyncio.Future[QueueResult] = node.loop.create_future()
@@ -51,7 +61,8 @@ class StateWriter:
     @property
     def is_dirty(self) -> bool:
         """Whether the state has changed since the last write began."""
-        return bool(self._state.table.dirty) or self._state.cursor != self._last.progress.cursor
+        has_moved = self._state.cursor != self._last.progress.cursor
+        return bool(self._state.table.dirty) or has_moved or self._holders.ids != self._last.holders
 
     def flush(self) -> asyncio.Future[QueueResult]:
         """Commit the present state. The future is shared, so do not cancel it.
@@ -85,8 +96,9 @@ class StateWriter:
             self._state.finish_failed(lettered, has_letters=True)
             progress, pages, finished_keys = self._state.take_changes()
             change = QueueStateChange(
-                *self._last[:2], progress, pages, self.transaction_id, bool(lettered)
-            )
+                *self._last[:2], progress, pages, self.transaction_id, bool(lettered),
+                holders=self._holders.ids,
+            )  # fmt: skip
             is_new = change != self._last
             if is_new:
                 change = change._replace(sequence=change.sequence + 1)
@@ -97,6 +109,7 @@ class StateWriter:
                 self.problem = f"the queue's state cannot be stored: {problem}"
                 await asyncio.sleep(_RETRY_S)
             self.problem, self.stored_s = None, self._node.loop.time()
+            self._holders.stored = change.holders
             self._state.unblock(finished_keys)
             self._current.set_result(SUCCESS)
             on_stored()

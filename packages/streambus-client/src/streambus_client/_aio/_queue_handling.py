@@ -152,9 +152,13 @@ class AsyncHandlingClient(AsyncQueueClient, TypedReader):
     async def _commit(self, deadline: float) -> None:
         with self._network.lock:
             awaited = self._core.begin_commit(self._session.clock())
-        await self._wait(
-            lambda: not any(each in each.leader.in_flight for each in awaited), deadline
-        )
+        task = self._core.current_task()
+
+        def is_settled() -> bool:
+            with self._network.lock:
+                return not any(self._core.uncommitted(awaited, task))
+
+        await self._wait(is_settled, deadline)
         with self._network.lock:
             self._core.end_commit(awaited)
 

@@ -41,7 +41,7 @@ class QueueConsumer(HandlingClient, KeyValueGeneric[K, V]):
     Each record is locked for one member, which accepts, releases or rejects it. ``run`` does that
     for a handler. After ``poll`` or in a loop, call ``done``, ``release`` or ``reject`` for every
     record, from any thread. Delivery is at least once: a record returns if its member crashes or
-    its leader changes. Attempts, backoff, order and dead letters are settings of the group.
+    loses its lock. Attempts, backoff, order and dead letters are settings of the group.
 
     Use it in a ``with`` block, or ``close`` it. In a forked child it becomes another member.
 

@@ -151,7 +151,13 @@ class HandlingClient(QueueClient, TypedReader):
     def _commit(self, deadline: float) -> None:
         with self._network.lock:
             awaited = self._core.begin_commit(self._session.clock())
-        self._wait(lambda: not any(each in each.leader.in_flight for each in awaited), deadline)
+        task = self._core.current_task()
+
+        def is_settled() -> bool:
+            with self._network.lock:
+                return not any(self._core.uncommitted(awaited, task))
+
+        self._wait(is_settled, deadline)
         with self._network.lock:
             self._core.end_commit(awaited)
 

@@ -50,10 +50,12 @@ if TYPE_CHECKING:
     from streambus_client._group.retries import Retry
     from streambus_client._network.operations import Session
     from streambus_client._queue.demand import Run, Waiter, Worker
-    from streambus_client._queue.leader import Exchange
+    from streambus_client._queue.leader import Delivery, Exchange
 
 _LINGER_S = 0.025
 """How long an acknowledgement waits for others while the program is busy."""
+_CLOSE_S = 5.0
+"""How long the last acknowledgements wait for a new leader."""
 
 
 class QueueOptions(NamedTuple):
@@ -123,7 +125,7 @@ class QueueCore:
         self._session = session
         self._wake = wake
         self._stalled_s = timeout_s
-        self._flush_at = math.inf
+        self._flush_at = self._close_at = math.inf
         self._has_closed_sessions = False
 
     # --- Planning ---------------------------------------------------------------------------------
@@ -153,6 +155,7 @@ class QueueCore:
         is_starved = free is not None and unstarted < free
         if free is not None and self.membership.joined and unstarted <= free + window.size // 2:
             self.fetcher.plan(max(free, min(free + window.size, WINDOW_MAX)) - unstarted, now)
+        self.fetcher.probe(now)
         if is_starved or now >= self._flush_at:
             ledger.flush(now, is_forced=False)
             self._flush_at = math.inf
@@ -164,12 +167,19 @@ class QueueCore:
         """End the sessions, which returns the unstarted records; False once that is confirmed."""
         leaders = [each for each in self.fetcher.leaders.values() if each.has_connected]
         if not self._has_closed_sessions:
-            self._has_closed_sessions = True
+            self._close_at = min(self._close_at, now + _CLOSE_S)
             self.ledger.release_started(math.inf, "the consumer was closed before `done`")
             self.ledger.flush(now)
+            unsent = any(positions_of(each.acknowledgements()) for each in self.ledger.unsent)
+            if now < self._close_at and (unsent or self._acknowledging()):
+                self.fetcher.probe(now)
+                return True
+            self._has_closed_sessions = True
             group = self.membership.group
             for leader in leaders:
                 leader.send(QueueAcknowledgeRequest(group, leader.member_id, (), closing=True), now)
+        self.ledger.fail_unsent(self.ledger.unsent, "the consumer was closed")
+        self.ledger.log_failures()
         return any(leader.in_flight for leader in leaders)
 
     def on_heartbeat(self) -> None:
@@ -238,8 +248,27 @@ class QueueCore:
         self.polls.on_call(now)
         self.ledger.flush(now)
         self._wake()
+        return self._acknowledging()
+
+    def _acknowledging(self) -> list[Exchange]:
         leaders = self.fetcher.leaders.values()
         return [each for leader in leaders for each in leader.in_flight if each.deliveries]
+
+    def uncommitted(
+        self, awaited: list[Exchange], task: QueueTask | None
+    ) -> tuple[list[Exchange], list[Delivery]]:
+        """The requests and the unsent outcomes that a commit waits for, including resent ones."""
+        sent = [
+            each
+            for each in self._acknowledging()
+            if each in awaited or any(delivery.was_detached for delivery in each.deliveries)
+        ]
+        return sent, [
+            each
+            for each in self.ledger.unsent
+            if (each.was_detached and positions_of(each.acknowledgements()))
+            and (task is None or any(own.where == each.where for own in task.deliveries))
+        ]
 
     def end_commit(self, awaited: list[Exchange]) -> None:
         """Report the failures since the last commit; to a handler, only those of its own records.
@@ -248,11 +277,13 @@ class QueueCore:
             AcknowledgeError: Acknowledgements have failed, or still have no response.
         """
         task = self.current_task()
+        self.ledger.flush(self._session.clock())
+        sent, unsent = self.uncommitted(awaited, task)
+        self.ledger.fail_unsent(unsent, "no leader has restored it in time")
         failures = self.ledger.failures.copy() if task is None else task.take_failures()
-        for exchange in awaited:
-            if exchange in exchange.leader.in_flight:
-                late = RequestTimedOutError(f"{exchange.leader.address} has not responded yet")
-                failures |= dict.fromkeys(positions_of(acknowledgements_of(exchange)), late)
+        for exchange in sent:
+            late = RequestTimedOutError(f"{exchange.leader.address} has not responded yet")
+            failures |= dict.fromkeys(positions_of(acknowledgements_of(exchange)), late)
         if task is not None:
             own = (record[:3] for record in task.records)
             failures = {each: failures[each] for each in own if each in failures}

@@ -7,6 +7,7 @@ Rules:
     3. A partition that has failed is left out for a backoff, so it cannot delay the others.
     4. Only one leader may deliver suspects, which are records that may have crashed earlier
        members, until it has none left. So a record that crashes this member fails no other suspect.
+    5. A new leader waits for this member's claim. So without demand, fetches of no records go on.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ from __future__ import annotations
 import math
 from operator import attrgetter
 from typing import TYPE_CHECKING
+from zlib import crc32
 
 from streambus_client._network.metadata import STALE_METADATA_CODES
 from streambus_client._network.operations import OVERDUE_S, refresh_metadata
@@ -71,6 +73,7 @@ class QueueFetcher:
         self._membership = membership
         self._ledger = ledger
         self._retries: dict[Hashable, tuple[float, Backoff]] = {}  # with the time of the next one
+        self._holder_id = 0
         self._is_stale = True
         self._refreshed_at = -math.inf
         self._suspects_from: Leader | None = None
@@ -135,6 +138,8 @@ class QueueFetcher:
             if leader.address not in self.routes:
                 reason = f"{leader.address} is unresponsive and no longer the leader"
                 self.on_disconnect(leader, RequestTimedOutError(reason), now)
+        deleted = (each for each in self._ledger.unsent if each.where not in known)
+        self._ledger.fail_unsent(deleted, "the topic was deleted")
         for source in list(self.problems):
             if isinstance(source, tuple) and source not in known and source not in self.routes:
                 self.on_success(source)
@@ -149,7 +154,7 @@ class QueueFetcher:
                 error = RequestTimedOutError(f"{leader.address} did not respond in time")
                 self.on_disconnect(leader, error, now)
         times = [at for at, _ in self._retries.values()]
-        times += [each.fetch_at for each in self.leaders.values()]
+        times += [at for each in self.leaders.values() for at in (each.fetch_at, each.probe_at)]
         return min([now + _WAIT_S, *(at for at in times if at > now)])
 
     def round_trip_s(self) -> float:
@@ -157,13 +162,24 @@ class QueueFetcher:
         times = [min(each.round_trips_s) for each in self.leaders.values() if each.round_trips_s]
         return min(max(times), _ROUND_TRIP_S_MAX) if times else 0.0
 
-    def plan(self, wanted: int, now: float) -> None:
-        """Open connections, and queue fetches for about ``wanted`` records."""
+    def probe(self, now: float) -> None:
+        """Queue the fetches of no records that are due, once the member has fetched."""
+        for leader in self._connect(now) if self._holder_id else ():
+            is_due = max(leader.probe_at, leader.fetch_at) <= now
+            if is_due and leader.has_connected and leader.fetch is None:
+                self._fetch(leader, 0, 0, now)
+
+    def _connect(self, now: float) -> list[Leader]:
+        """Open the missing connections; return those to leaders."""
         for address in self.routes:
             if address not in self.leaders and self._may_try(address, now):
                 failures = self._retries[address][1].failures if address in self._retries else 0
                 self.leaders[address] = Leader(address, self._membership.member_id, failures)
-        usable = [each for each in self.leaders.values() if each.address in self.routes]
+        return [each for each in self.leaders.values() if each.address in self.routes]
+
+    def plan(self, wanted: int, now: float) -> None:
+        """Open connections, and queue fetches for about ``wanted`` records."""
+        usable = self._connect(now)
         backlogs = [each for each in usable if each.has_backlog and len(usable) > 1]
         share = math.ceil(wanted / max(len(backlogs), 1))
         for fetch in filter(None, (each.fetch for each in backlogs)):
@@ -192,11 +208,20 @@ class QueueFetcher:
             if len(self.routes) == 1:
                 self._allow_suspects(leader)
             count = min(count, leader.fetch_records_max)
+            known, leader.probe_at = self._ledger.claims, now + _WAIT_S
+            unclaimed = {each: None for each in partitions if known.leader_of(each) is not leader}
+            claims = self._ledger.begin_claim(unclaimed) if unclaimed else ()
+            if any(delivery for _, delivery in claims):
+                count, wait_s, leader.probe_at = 0, 0, now
+            self._holder_id = self._holder_id or crc32(leader.member_id.encode()) | 1
             request = QueueFetchRequest(
                 self._membership.group, leader.member_id, tuple(partitions), count,
                 _FETCH_BYTES_MAX, int(wait_s * 1000), leader is self._suspects_from,
+                holder_id=self._holder_id, claims=tuple(claim for claim, _ in claims),
             )  # fmt: skip
             leader.fetch = leader.send(request, now)
+            leader.fetch.claims = claims
+            known.latest.update(dict.fromkeys(unclaimed, leader.fetch))
         return bool(partitions)
 
     def _allow_suspects(self, leader: Leader) -> None:
@@ -218,6 +243,7 @@ class QueueFetcher:
         leader.on_response(exchange, now)
         if isinstance(response, ClientError):
             self._ledger.fail(exchange, response)
+            self._ledger.end_claim(exchange, (), {claim[:2] for claim, _ in exchange.claims}, now)
             leader.fetch_at = now + self.on_problem(leader.address, response, now)
             self._is_stale = True
             return
@@ -243,6 +269,7 @@ class QueueFetcher:
             self._allow_suspects(fetch.leader)
         elif fetch.leader is self._suspects_from:
             self._suspects_from = None
+        self._update_claims(fetch, response, now)
         failed, moved = set(), set()
         for part in response.partitions:
             if not part.error:
@@ -260,8 +287,19 @@ class QueueFetcher:
             if (where := TopicPartition(*each)) not in failed:
                 self.on_success(where)
 
+    def _update_claims(self, fetch: Exchange, response: QueueFetchResponse, now: float) -> None:
+        ledger, leader = self._ledger, fetch.leader
+        errors = {part[:2]: part.error for part in response.partitions if part.error}
+        if fetch.claims:
+            leader.takes_claims = bool(response.granted)
+            failed = {at for at, code in errors.items() if code != ErrorCode.QUEUE_LIMIT_REACHED}
+            ledger.end_claim(fetch, response.granted, failed, now)
+        for where, code in errors.items():
+            if code == ErrorCode.STALE_QUEUE_STATE and ledger.claims.leader_of(where) is leader:
+                ledger.detach((where,))
+
     def on_disconnect(self, leader: Leader, error: ClientError, now: float) -> None:
-        """End a connection and its locks; a second call does nothing."""
+        """End a connection; a second call does nothing."""
         if leader.error is None:
             leader.error, self._is_stale = error, True
             del self.leaders[leader.address]

@@ -1,4 +1,4 @@
-"""One connection to a leader: its requests, and the deliveries that end with it. Pure."""
+"""One connection to a leader: its requests, and its deliveries. Pure."""
 
 from __future__ import annotations
 
@@ -13,6 +13,7 @@ from streambus_client._types import TopicPartition
 from streambus_protocol import (
     Acknowledgement,
     AcknowledgeType,
+    QueueFetchRequest,
     SilenceTimer,
     Transfer,
     decode_columns,
@@ -21,12 +22,12 @@ from streambus_protocol import (
 from streambus_protocol.errors import BatchError
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
+    from collections.abc import Iterable, Iterator, Sequence
 
     from streambus_client._addresses import Address
     from streambus_client._types import Record
     from streambus_client.errors import ClientError
-    from streambus_protocol import AcquiredPartition, QueueAcknowledgeRequest, QueueFetchRequest
+    from streambus_protocol import AcquiredPartition, QueueAcknowledgeRequest, QueueClaim
 
 _FETCH_RECORDS_MAX = 100_000
 _ROUND_TRIP_SAMPLES = 16
@@ -44,12 +45,14 @@ class Exchange:
         request: The message.
         sent_at: When it was queued for sending, in seconds.
         deliveries: The delivery of each acknowledgement.
+        claims: The claims of a fetch, each with its delivery.
     """
 
     leader: Leader
     request: QueueFetchRequest | QueueAcknowledgeRequest
     sent_at: float
     deliveries: tuple[Delivery, ...] = ()
+    claims: Sequence[tuple[QueueClaim, Delivery | None]] = ()
 
 
 @dataclass(slots=True, eq=False)
@@ -67,6 +70,8 @@ class Leader:
         fetch: The fetch among them.
         fetch_at: The earliest time for the next fetch.
         spares_attempts: Whether the broker can postpone records, and take abandoned ones.
+        probe_at: When a fetch is due even without demand, to notice a change of leader.
+        takes_claims: Whether the broker's release lets members reclaim locks.
         has_backlog: Whether the last fetch returned records.
         started_at: When the program last started a record from this connection.
         reads: `Transfer.reads` of the connection, which the I/O layer keeps current.
@@ -85,6 +90,8 @@ class Leader:
     fetch: Exchange | None = None
     fetch_at: float = -math.inf
     spares_attempts: bool = True
+    probe_at: float = -math.inf
+    takes_claims: bool = True
     has_backlog: bool = False
     started_at: float = -math.inf
     reads: int = 0
@@ -122,7 +129,9 @@ class Leader:
         if exchange is not self.fetch or (samples and took_s < samples[-1]):
             samples.append(took_s)
         if exchange is self.fetch:
-            self.fetch, self.has_backlog = None, False
+            assert isinstance(exchange.request, QueueFetchRequest)
+            self.fetch = None
+            self.has_backlog &= not exchange.request.records_max
 
     def resize_fetches(self, count: int, took_s: float, limit_s: float) -> None:
         """Keep a response's transfer below ``limit_s``: its locks age on the way."""
@@ -151,12 +160,15 @@ class Delivery:
         renewed_at: When the fetch or the last renewal was sent.
         expires_at: The locks last at least until this time.
         owners: The delivery of each held offset; shared by all deliveries of the partition.
+        claim: The fetch that has claimed the partition for these records.
+        last: The record that identifies the delivery in a claim; None if it cannot be claimed.
+        was_detached: Whether outcomes have had to wait for a claim.
         started: When the program received each unacknowledged record, by offset; oldest first.
         outcomes: The offsets whose acknowledgements are not sent yet.
         lost: Why the locks of started records have ended, by offset.
+        late: The entries of ``lost`` whose records were then accepted.
         successors: The later deliveries of lost records whose handlers still run, by offset.
         failures: The failed acknowledgements that a handler's commit has to report, by offset.
-            Handlers of several attempts at one record may run at the same time.
     """
 
     leader: Leader
@@ -167,9 +179,13 @@ class Delivery:
     renewed_at: float
     expires_at: float
     owners: dict[int, Delivery] = field(repr=False)
+    claim: Exchange
+    last: Record | None
+    was_detached: bool = False
     started: dict[int, float] = field(default_factory=dict)
     outcomes: dict[Outcome, list[int]] = field(default_factory=dict)
     lost: dict[int, ClientError] = field(default_factory=dict)
+    late: dict[int, ClientError] = field(default_factory=dict)
     successors: dict[int, Delivery] = field(default_factory=dict)
     failures: dict[int, ClientError] = field(default_factory=dict)
 

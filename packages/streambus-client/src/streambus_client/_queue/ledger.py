@@ -3,34 +3,39 @@
 Rules:
     1. A record is accepted only by an explicit call, so an interruption anywhere can at worst
        cause a redelivery.
-    2. An acknowledgement goes only to the connection that fetched the record, and is never resent.
+    2. An acknowledgement goes only to a connection that has claimed the record. After a change of
+       leader it waits for the next claim, and so do the started records.
     3. A record starts only while its lock is known to be valid.
     4. Locks are renewed until the record has an outcome, or the handler timeout releases it.
     5. Every outcome that the program chose is confirmed, or else logged and kept for ``commit``.
     6. A record that returns while its handler still runs belongs to that handler.
+    7. A success is reported even after the lock has ended.
 """
 
 from __future__ import annotations
 
 import math
 from collections import deque
-from itertools import islice, repeat, starmap
+from itertools import filterfalse, islice, repeat, starmap, zip_longest
 from operator import itemgetter
 from typing import TYPE_CHECKING, TypeVar
 
+from streambus_client._network.metadata import STALE_METADATA_CODES
+from streambus_client._queue.claims import Claims, make_claims
 from streambus_client._queue.leader import Delivery, read_acquired
-from streambus_client._queue.tasks import RENEW, RETURN, QueueTask, rejected, released
+from streambus_client._queue.tasks import ACCEPT, RENEW, RETURN, QueueTask, rejected, released
 from streambus_client._types import TopicPartition
 from streambus_client.errors import AcknowledgeError, ClientError, error_for
-from streambus_protocol import ErrorCode, QueueAcknowledgeRequest
+from streambus_protocol import Acknowledgement, ErrorCode, QueueAcknowledgeRequest
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
+    from collections.abc import Callable, Collection, Iterable, Sequence
 
     from streambus_client._group.health import HandlerStatus
+    from streambus_client._queue.claims import Where
     from streambus_client._queue.leader import Exchange, Leader, Outcome
     from streambus_client._types import Record
-    from streambus_protocol import Acknowledgement, AcquiredPartition, QueueAcknowledgeResponse
+    from streambus_protocol import AcquiredPartition, QueueAcknowledgeResponse, QueueClaim
 
 Position = tuple[str, int, int]
 _ValueT = TypeVar("_ValueT")
@@ -44,6 +49,9 @@ _REQUEST_RANGES_MAX = 500
 _IN_FLIGHT_MAX = 16
 _REMEMBERED_MAX = 100_000
 _UNSTORED = RENEW[0], RETURN[0]
+_LEADER_CHANGES = STALE_METADATA_CODES.union(code for code in ErrorCode if code.retriable) - {
+    ErrorCode.REQUEST_TIMED_OUT  # the leader has applied the acknowledgement, and is storing it
+}
 _offset_of = itemgetter(2)
 
 
@@ -58,6 +66,7 @@ class Ledger:
         wake: Asks the I/O layer to plan again.
 
     Attributes:
+        claims: The connection of each partition.
         ready: The deliveries with unstarted records, the oldest first.
         running: The tasks whose handlers are in progress.
         unsent: The deliveries with unsent outcomes.
@@ -75,6 +84,7 @@ class Ledger:
         warn: Callable[[str], None],
         wake: Callable[[], None],
     ) -> None:
+        self.claims = Claims()
         self.ready: deque[Delivery] = deque()
         self.running: Iterable[QueueTask] = ()
         self.unsent: dict[Delivery, None] = {}
@@ -114,11 +124,14 @@ class Ledger:
     def add(self, fetch: Exchange, part: AcquiredPartition, now: float) -> None:
         """Take in fetched records, and reject those of corrupt batches."""
         where, sent_at = TopicPartition(part.topic, part.partition), fetch.sent_at
+        if self.claims.leader_of(where) is not fetch.leader:
+            self._return_unclaimed(fetch.leader, part, now)
+            return
         owners = self._owners.setdefault(where, {})
         for attempt, records, unreadable, problem in read_acquired(part):
             delivery = Delivery(
                 fetch.leader, where, attempt, deque(records), now, sent_at, sent_at + self.lock_s,
-                owners,
+                owners, self.claims.latest[where], records[-1] if records else None,
             )  # fmt: skip
             added = dict.fromkeys(map(_offset_of, records), delivery)
             for offset in sorted(owners.keys() & added.keys()):
@@ -135,6 +148,15 @@ class Ledger:
                 self._note(delivery, unreadable, rejected(reason))
                 self._count_failure(f"{reason}; rejecting {len(unreadable)} record(s)")
         self.check_at = min(self.check_at, now + self._check_pause_s)
+
+    def _return_unclaimed(self, leader: Leader, part: AcquiredPartition, now: float) -> None:
+        acks = tuple(
+            Acknowledgement(part.topic, part.partition, start, stop, RETURN[0], attempt, -1, None)
+            for start, stop, attempt in part.acquired
+        )
+        leader.send(
+            QueueAcknowledgeRequest(self._group, leader.member_id, acks, closing=False), now
+        )
 
     def _give_to_running(self, delivery: Delivery, now: float) -> None:
         fetched = {record.offset: record for record in delivery.unstarted}
@@ -278,7 +300,7 @@ class Ledger:
             if each.started or each.unstarted or each.outcomes
         }  # fmt: skip
         for delivery in self._deliveries:
-            if now - delivery.renewed_at >= self._renew_s:
+            if now - delivery.renewed_at >= self._renew_s and self.claims.is_attached(delivery):
                 delivery.renewed_at, must_flush = now, True
                 self._note(delivery, delivery.held(), RENEW)
         if must_flush:
@@ -293,8 +315,12 @@ class Ledger:
         Renewals get their own request, because their response must not wait for a commit.
         """
         requests: dict[tuple[Leader, bool], list[tuple[Acknowledgement, Delivery]]] = {}
+        for delivery in list(filterfalse(self.claims.is_attached, self.unsent)):
+            self._await_claim(delivery)
         due = [
-            each for each in self.unsent if is_forced or len(each.leader.in_flight) < _IN_FLIGHT_MAX
+            each
+            for each in filter(self.claims.is_attached, self.unsent)
+            if is_forced or len(each.leader.in_flight) < _IN_FLIGHT_MAX
         ]
         for delivery in due:
             for ack in delivery.acknowledgements():
@@ -314,39 +340,109 @@ class Ledger:
     def on_response(self, exchange: Exchange, response: QueueAcknowledgeResponse) -> None:
         """Apply the results of acknowledgements."""
         self.lock_s = response.lock_ms / 1000
+        if not exchange.deliveries:
+            return
         rows = zip(
             acknowledgements_of(exchange), exchange.deliveries, response.results, strict=True
         )
         for ack, delivery, (code, detail) in rows:
-            if ack.type == RENEW[0] and code:
+            if code in _LEADER_CHANGES:
+                self._resend(delivery, ack, error_for(code, detail=detail or ""))
+                if self.claims.leader_of(delivery.where) is exchange.leader:
+                    self.detach((delivery.where,))
+            elif ack.type == RENEW[0] and exchange.leader is not delivery.leader:
+                continue
+            elif ack.type == RENEW[0] and code:
                 self._lose(delivery, detail or "its renewal was refused")
             elif ack.type == RENEW[0]:
                 delivery.expires_at = exchange.sent_at + self.lock_s
+            elif code == ErrorCode.LOCK_LOST and ack.start in delivery.late:
+                self._fail(delivery, (ack,), delivery.late[ack.start])
             elif code:
                 self._fail(delivery, (ack,), error_for(code, detail=detail or ""))
             if code == ErrorCode.INVALID_DELAY:  # the records are still locked
                 self._note(delivery, range(ack.start, ack.stop), released(ack.reason))
 
-    # --- Failures ---------------------------------------------------------------------------------
+    # --- Changes of leader ------------------------------------------------------------------------
+
+    def detach(self, partitions: Collection[Where]) -> None:
+        """Neither start nor acknowledge the records of partitions until they are claimed again."""
+        for where in partitions:
+            if claim := self.claims.latest.pop(where, None):
+                claim.leader.probe_at = -math.inf
+        self.return_unstarted(lambda each: each.where in partitions)
+
+    def begin_claim(
+        self, partitions: Collection[Where]
+    ) -> list[tuple[QueueClaim, Delivery | None]]:
+        """Detach partitions, and list the claims for their next fetch."""
+        self.detach(partitions)
+        return make_claims(partitions, self._deliveries | self.unsent)
+
+    def end_claim(
+        self, fetch: Exchange, granted: Sequence[bool], failed: Collection[Where], now: float
+    ) -> None:
+        """Move the granted deliveries to the fetch's connection, and lock their records there."""
+        claims, fetch.claims = fetch.claims, ()
+        for (claim, delivery), is_granted in zip_longest(claims, granted[: len(claims)]):
+            if self.claims.latest.get(where := claim[:2]) is not fetch:
+                continue
+            if where in failed:
+                del self.claims.latest[where]
+            elif delivery and is_granted:
+                delivery.leader, delivery.claim, delivery.renewed_at = fetch.leader, fetch, now
+                self._note(delivery, delivery.held(), RENEW)
+            elif delivery:
+                self._drop(delivery, "the new leader could not restore it")
+        self.flush(now)
+
+    def _await_claim(self, delivery: Delivery) -> None:
+        delivery.was_detached, claim = True, self.claims.latest.get(delivery.where)
+        if delivery.last is None or (claim and not claim.leader.takes_claims):
+            self._drop(delivery, "the connection or the leader has changed")
+        elif claim and not claim.claims:  # it has ended, and did not include this delivery
+            self.detach((delivery.where,))
+
+    def _resend(self, delivery: Delivery, ack: Acknowledgement, error: ClientError) -> None:
+        offsets = [position[2] for position in positions_of((ack,))]
+        if not delivery.owners.keys().isdisjoint(offsets):  # it was delivered again
+            self._fail(delivery, (ack,), error)
+        elif offsets:
+            delivery.was_detached = True
+            self._note(delivery, offsets, (ack.type, ack.delay_ms, ack.reason))
 
     def on_disconnect(self, leader: Leader, error: ClientError) -> None:
-        """End the locks and the acknowledgements of a connection."""
+        """Keep the started records and the outcomes of a connection for the next one."""
         for exchange in leader.in_flight:
-            self.fail(exchange, error)
-        for delivery in self._deliveries | self.unsent:
-            if delivery.leader is leader:
-                self._lose(delivery, str(error))
+            for ack, each in zip(acknowledgements_of(exchange), exchange.deliveries, strict=False):
+                self._resend(each, ack, error)
+        self.detach({at for at, claim in self.claims.latest.items() if claim.leader is leader})
+
+    # --- Failures ---------------------------------------------------------------------------------
+
+    def fail_unsent(self, deliveries: Iterable[Delivery], reason: str) -> None:
+        """Give up outcomes that wait for a claim."""
+        for delivery in list(deliveries):
+            self._fail(delivery, delivery.acknowledgements(), self._mark_lost(delivery, (), reason))
+            delivery.outcomes = {}
+            self.unsent.pop(delivery, None)
+
+    def _drop(self, delivery: Delivery, reason: str) -> None:
+        delivery.last = None
+        self._lose(delivery, reason)
 
     def _lose(self, delivery: Delivery, reason: str) -> None:
-        error = self._mark_lost(delivery, delivery.started, reason)
-        self._fail(delivery, delivery.acknowledgements(), error)
+        self._mark_lost(delivery, delivery.started, reason)
+        accepted = delivery.outcomes.pop(ACCEPT, None) if delivery.last else None
+        self.fail_unsent((delivery,), reason)
+        if accepted:
+            self._note(delivery, accepted, ACCEPT)
         owners = delivery.owners
         for offset in [offset for offset, owner in owners.items() if owner is delivery]:
             del owners[offset]
         if delivery in self.ready:
             self.ready.remove(delivery)
-        delivery.started, delivery.unstarted, delivery.outcomes = {}, deque(), {}
-        self.unsent.pop(delivery, None)
+        delivery.started, delivery.unstarted = {}, deque()
 
     def _mark_lost(self, delivery: Delivery, offsets: Iterable[int], reason: str) -> ClientError:
         error = error_for(ErrorCode.LOCK_LOST, detail=f"the lock has ended: {reason}")
@@ -363,14 +459,21 @@ class Ledger:
             del self._lost[record[:3]]
         if offset in latest.started:
             self._settle(latest, offset, outcome)
+        elif outcome is ACCEPT and latest.last is not None:
+            latest.late[offset] = error
+            self._note(latest, (offset,), ACCEPT)
         elif outcome is not RETURN:
             self._add_failures(delivery, {record[:3]: error})
         return True
 
     def fail(self, exchange: Exchange, error: ClientError) -> None:
-        """Note that the acknowledgements of a request will not be confirmed."""
-        for ack, delivery in zip(acknowledgements_of(exchange), exchange.deliveries, strict=True):
-            self._fail(delivery, (ack,), error)
+        """Note that a broker has refused a whole request."""
+        for ack, delivery in zip(acknowledgements_of(exchange), exchange.deliveries, strict=False):
+            if error.code in _LEADER_CHANGES:
+                self._resend(delivery, ack, error)
+                self.detach((delivery.where,))
+            else:
+                self._fail(delivery, (ack,), error)
 
     def _fail(
         self, delivery: Delivery, acks: Iterable[Acknowledgement], error: ClientError

@@ -252,8 +252,8 @@ APIS: dict[int, Api] = {
         Api(ApiKey.LINK_PROGRESS, 0, 1, km.LinkProgressRequest, km.LinkProgressResponse),
         Api(ApiKey.LINK_OFFSETS, 0, 1, km.LinkOffsetsRequest, km.LinkResponse),
         Api(ApiKey.LINK_PAUSE, 0, 0, km.LinkPauseRequest, km.LinkCheckpointResponse),
-        Api(ApiKey.READ_QUEUE_STATE, 0, 0, qm.ReadQueueStateRequest, qm.ReadQueueStateResponse),
-        Api(ApiKey.WRITE_QUEUE_STATE, 0, 0, qm.WriteQueueStateRequest, qm.WriteQueueStateResponse),
+        Api(ApiKey.READ_QUEUE_STATE, 0, 1, qm.ReadQueueStateRequest, qm.ReadQueueStateResponse),
+        Api(ApiKey.WRITE_QUEUE_STATE, 0, 1, qm.WriteQueueStateRequest, qm.WriteQueueStateResponse),
         Api(ApiKey.WRITE_DEAD_LETTERS, 0, 0, qm.WriteDeadLettersRequest, qm.QueueResult),
     )
 }

@@ -7,6 +7,7 @@ on one connection. The locks end with that connection.
 
 from enum import IntEnum
 from typing import Annotated
+from zlib import crc32
 
 from streambus_protocol._tuples import NamedTuple
 from streambus_protocol._wire.shape import Int8, Int32, Int64, Since, UInt16, UInt32
@@ -48,6 +49,24 @@ class QueueResult(NamedTuple):
     detail: str | None
 
 
+class QueueClaim(NamedTuple):
+    """A holder's request to continue in a partition with records that it fetched earlier.
+
+    ``offset`` is the last of them, or -1 for none. Its ``checksum`` shows that the log still has
+    the same records, which a purge or a truncation may have replaced.
+    """
+
+    topic: str
+    partition: Int32
+    offset: Int64
+    checksum: UInt32
+
+
+def claim_checksum(timestamp_ms: int, key: bytes | None, value: bytes | None) -> int:
+    """The CRC-32 of a record's timestamp in ASCII digits, its key and its value."""
+    return crc32(value or b"", crc32(key or b"", crc32(b"%d" % timestamp_ms)))
+
+
 class QueueFetchRequest(NamedTuple):
     """Lock and fetch up to ``records_max`` records, waiting up to ``wait_max_ms`` for the first.
 
@@ -56,6 +75,11 @@ class QueueFetchRequest(NamedTuple):
 
     A *suspect* is a record that may have crashed its earlier members. A session holds at most one,
     and gets none without ``takes_suspect``. A member sets that for one leader at a time.
+
+    A *holder* is a member that reclaims its locks from a new leader. Its ``holder_id`` is not 0,
+    and is the same on all its connections. It sends ``claims`` in its first fetch of a partition,
+    and after STALE_QUEUE_STATE. It then renews or acknowledges the granted records. Its next fetch
+    without claimed records tells the leader that it has finished.
     """
 
     group: str
@@ -65,6 +89,8 @@ class QueueFetchRequest(NamedTuple):
     bytes_max: UInt32
     wait_max_ms: UInt32
     takes_suspect: Annotated[bool, Since(1)] = True
+    holder_id: Annotated[UInt32, Since(1)] = 0
+    claims: Annotated[tuple[QueueClaim, ...], Since(1)] = ()
 
 
 class AcquiredRange(NamedTuple):
@@ -92,6 +118,7 @@ class AcquiredPartition(NamedTuple):
 class QueueFetchResponse(NamedTuple):
     """The partitions that have records or an error.
 
+    ``granted``: the result of each claim, unless its partition has an error.
     The locks expire after ``lock_ms``. A record that fails in attempt ``attempts_max`` is not
     retried. QUEUE_LIMIT_REACHED is reported only when the wait ends without records.
     ``has_suspects``: the session holds a suspect, or one is available. ``spares_attempts``: the
@@ -104,6 +131,7 @@ class QueueFetchResponse(NamedTuple):
     partitions: tuple[AcquiredPartition, ...]
     has_suspects: Annotated[bool, Since(1)] = False
     spares_attempts: Annotated[bool, Since(1)] = False
+    granted: Annotated[tuple[bool, ...], Since(1)] = ()
 
 
 class Acknowledgement(NamedTuple):
@@ -142,6 +170,9 @@ class QueueAcknowledgeResponse(NamedTuple):
 
     LOCK_LOST, INVALID_DELAY and INVALID_REQUEST mean that nothing changed. After any other error
     the lock has ended, and the records may be delivered again. Renewed locks last for ``lock_ms``.
+
+    A holder may accept records without their locks. LOCK_LOST then means that some of them are
+    finished or have another lock; the others are accepted.
     """
 
     throttle_ms: UInt32
@@ -357,6 +388,7 @@ class ReadQueueStateResponse(NamedTuple):
     progress: QueueProgress
     pages: tuple[QueuePage, ...]
     has_more: bool
+    holders: Annotated[tuple[UInt32, ...], Since(1)] = ()
 
 
 class QueueStateChange(NamedTuple):
@@ -366,6 +398,7 @@ class QueueStateChange(NamedTuple):
     together with this change. A change that names another id aborts it.
 
     ``check_only``: store nothing, and only confirm that the change ``sequence`` is the latest.
+    ``holders``: the ids of the members that the next leader has to wait for.
 
     A cursor of -1 reports the final totals of a deleted partition, whatever the sequence.
     """
@@ -377,6 +410,7 @@ class QueueStateChange(NamedTuple):
     transaction_id: Int64
     commit: bool
     check_only: bool = False
+    holders: Annotated[tuple[UInt32, ...], Since(1)] = ()
 
 
 class WriteQueueStateRequest(NamedTuple):

@@ -157,8 +157,9 @@ def read(group: Group, owner: QueueOwner, first_page: int) -> ReadQueueStateResp
             break
     assert group.value is not None
     is_new = 0 < group.value.new_from <= owner.partition_id
+    has_more = len(pages) < len(numbers)
     return ReadQueueStateResponse(
-        group.value.group_type, is_new, value.progress, tuple(pages), len(pages) < len(numbers)
+        group.value.group_type, is_new, value.progress, tuple(pages), has_more, value.holders
     )
 
 
@@ -175,7 +176,7 @@ def write(group: Group, change: QueueStateChange) -> list[Entry]:
         raise _stale_error(change.owner)
     transaction_id = -1 if change.commit else change.transaction_id
     value = QueueValue._make(
-        (*value[:2], *change.progress, value.token, change.sequence, transaction_id)
+        (*value[:2], *change.progress, value.token, change.sequence, transaction_id, change.holders)
     )
     entries = [Entry(queue_key(group.name, partition_id), value)]
     stored = group.pages.get(partition_id, {})
