@@ -181,6 +181,33 @@ def test_an_abandoned_handler_accepts_nothing(jobs):
     assert jobs.next_attempt() == (0, 2)
 
 
+@pytest.mark.parametrize("backend", ["threads", "asyncio", "trio"])
+def test_a_hung_thread_runs_once_blocks_no_other_job_and_may_succeed(jobs, backend):
+    jobs.fill(3, settings={"attempts_max": 255, "retry_wait_ms": 0})
+    may_finish, calls = threading.Event(), []
+
+    def handle(record):
+        calls.append(record.offset)
+        assert record.offset or may_finish.wait(60)
+
+    def observe(queue):
+        wait_until(lambda: jobs.accepted() == 2 and queue.health().failures >= 3)
+        assert calls.count(0) == 1
+        may_finish.set()
+        wait_until(lambda: jobs.accepted() == 3)
+
+    async def program():
+        queue = jobs.open(AsyncQueueConsumer, handler_timeout_ms=200)
+        async with queue, queue.running(handle):
+            await anyio.to_thread.run_sync(observe, queue)
+
+    if backend == "threads":
+        with jobs.open(handler_timeout_ms=200) as queue, queue.running(handle):
+            observe(queue)
+    else:
+        anyio.run(program, backend=backend)
+
+
 def test_a_handler_may_close_its_consumer(jobs):
     jobs.fill(5)
     queue = jobs.open()
@@ -232,6 +259,23 @@ TERMINATED = """
 signal.signal(signal.SIGTERM, lambda *_: queue.close())
 queue.run(lambda _: os.kill(os.getpid(), signal.SIGTERM) or time.sleep(0.2), workers=2)
 """
+DEPLOYED = """
+import asyncio
+from streambus_client import AsyncQueueConsumer
+
+def handle(_):
+    if not (child := os.fork()):
+        signal.raise_signal(signal.SIGTERM)
+        os._exit(0)
+    assert os.waitpid(child, 0)[1] == signal.SIGTERM
+    os.kill(os.getpid(), signal.SIGTERM)
+    while signal.getsignal(signal.SIGTERM) != signal.SIG_DFL:
+        time.sleep(0.01)
+
+async def main():
+    async with AsyncQueueConsumer(sys.argv[1], sys.argv[2], group=sys.argv[2]) as other:
+        await other.run(handle)
+"""
 FORKED = """
 held = next(queue)
 if not os.fork():
@@ -265,6 +309,13 @@ def test_a_process_acknowledges_its_records_before_it_ends(jobs, code, count):
     ended = subprocess.run(command(jobs, code), capture_output=True, timeout=100, check=True)
     assert b"Traceback" not in ended.stderr
     assert jobs.accepted() == count
+
+
+@pytest.mark.parametrize("call", ["queue.run(handle)", "asyncio.run(main())"])
+def test_sigterm_finishes_the_running_job_and_costs_the_others_no_attempt(jobs, call):
+    jobs.fill(3)
+    subprocess.run(command(jobs, DEPLOYED + call), timeout=100, check=True)
+    assert (jobs.accepted(), jobs.next_attempt()) == (1, (1, 1))
 
 
 def test_a_forked_child_does_not_keep_its_parents_locks(jobs):

@@ -4,13 +4,34 @@ from collections import Counter
 
 import pytest
 
+from tests.cluster.mutant_injection import injected
 from tests.queues.mutants import MUTANTS, first_failing_seed
+from tests.queues.routine import RoutineScenario
 from tests.queues.scenario import QueueScenario
+from tests.support.history import CheckFailedError
+from tests.support.seeded_bugs import Mutant
 
 
 def test_every_record_ends_once_under_faults():
     work = sum((QueueScenario(seed, short=True).run().work for seed in range(8)), Counter())
     assert min(work["ACCEPT"], work["confirmed by commit"], work["dead letters"]) > 10
+
+
+def run_routine_seeds():
+    return sum((RoutineScenario(seed, short=True).run().counts for seed in range(4)), Counter())
+
+
+def test_routine_operation_runs_no_job_twice_at_once():
+    counts = run_routine_seeds()
+    assert min(counts["restart broker"], counts["move leader"], counts["deploy"]) > 0
+
+
+def test_a_leader_that_does_not_wait_for_holders_is_found():
+    mutant = Mutant(
+        "no-grace", "queues.reclaim", "Holders.may_deliver", "not self._awaited", "True", "twice at once"
+    )  # fmt: skip
+    with injected(mutant), pytest.raises(CheckFailedError, match=mutant.effect):
+        run_routine_seeds()
 
 
 def test_a_seed_repeats_exactly():

@@ -34,9 +34,9 @@ def stopping_on_sigterm(stop: Callable[[], None]) -> Iterator[None]:
 
 
 def _on_sigterm(*_: object) -> None:
-    _restore_default()
     for stop in _stops:
         stop()
+    _restore_default()
 
 
 def _restore_default() -> None:
