@@ -28,7 +28,8 @@ def test_routine_operation_runs_no_job_twice_at_once():
 
 def test_a_leader_that_does_not_wait_for_holders_is_found():
     mutant = Mutant(
-        "no-grace", "queues.reclaim", "Holders.may_deliver", "not self._awaited", "True", "twice at once"
+        "no-grace", "queues.reclaim", "Holders.may_deliver", "not self._awaited", "True",
+        "twice at once",
     )  # fmt: skip
     with injected(mutant), pytest.raises(CheckFailedError, match=mutant.effect):
         run_routine_seeds()
