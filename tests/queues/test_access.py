@@ -25,6 +25,7 @@ from streambus_protocol import (
     QueuePartition,
     ReadQueueStateRequest,
     RedriveQueueRequest,
+    ReserveMemberRequest,
     WriteDeadLettersRequest,
     WriteQueueStateRequest,
 )
@@ -168,6 +169,7 @@ def test_only_brokers_access_queue_state(site):
     for request in (
         ReadQueueStateRequest(1, QueueOwner("q", 1, "jobs", 0, 0, 1), 0, False),
         WriteQueueStateRequest(1, ()),
+        ReserveMemberRequest(1, "q", "m", 1),
         WriteDeadLettersRequest(1, "jobs", 0, ()),
     ):
         assert "is not a broker" in site.client.call(request).detail

@@ -81,9 +81,9 @@ def test_a_throttle_delays_fetches_but_not_renewals():
     assert member.leader.fetch is not None
 
 
-def test_a_record_that_has_failed_twice_is_polled_alone():
+def test_a_record_is_polled_alone_in_its_last_attempt():
     member = Member()
-    member.receive((0, 2, 1), (2, 4, 3), (4, 5, 2))
+    member.receive((0, 2, 1), (2, 4, 5), (4, 5, 2))
     assert [member.poll() for _ in range(3)] == [[0, 1, 4], [2], [3]]
 
 

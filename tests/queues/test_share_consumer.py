@@ -133,11 +133,11 @@ def test_rejected_and_exhausted_records_become_dead_letters(broker, client):
 
 
 @pytest.mark.usefixtures("client")
-def test_closing_costs_no_attempt(broker):
+def test_closing_fails_the_attempt(broker):
     produce(broker, [b"job"])
-    for _ in range(3):
+    for attempt in range(1, 4):
         with member(broker.kafka_address, "explicit") as consumer:
-            assert [each.delivery_count() for each in take(1, consumer)] == [1]
+            assert [each.delivery_count() for each in take(1, consumer)] == [attempt]
 
 
 @pytest.mark.timeout(900)

@@ -26,6 +26,7 @@ class Job:
     due_ms: int
     is_plain: bool  # neither delayed nor redriven, so it keeps its place among its key's records
     failures: int = 0
+    is_suspect: bool = False
     owner: object = None
     deadline_ms: int = 0
     outcome: str | None = None
@@ -57,11 +58,13 @@ class Run:
 
     def fetch(self):
         owner = self.random.choice(OWNERS)
-        if chosen := self.state.next_range(owner, self.random.randint(1, 6)):
+        isolated = self.state.next_range(owner, 6, is_reserved=True)
+        if chosen := isolated or self.state.next_range(owner, self.random.randint(1, 6)):
             self.state.acquire(owner, chosen, self.now_ms / 1000)
             for offset in range(chosen.start, chosen.stop):
                 job = self.jobs[offset]
                 assert (job.owner, job.outcome, job.failures + 1) == (None, None, chosen.attempt)
+                assert bool(isolated) == (job.is_suspect and chosen.attempt == ATTEMPTS)
                 assert job.due_ms <= self.now_ms
                 for at, other in self.jobs.items():
                     if job.key == other.key != 0 and other.outcome in (None, "failed"):
@@ -85,7 +88,10 @@ class Run:
         for job in jobs:
             job.deadline_ms, job.owner = self.now_ms + LOCK_MS, owner if kind == RENEW else None
             if kind in (RELEASE, REJECT):
+                job.is_suspect = False
                 self.fail(job, ack.delay_ms)
+            elif kind == RETURN:
+                job.due_ms = self.now_ms + ack.delay_ms
             job.outcome = {ACCEPT: "accepted", REJECT: "failed"}.get(kind, job.outcome)
 
     def fail(self, job, delay_ms=-1):
@@ -94,19 +100,24 @@ class Run:
         job.due_ms = self.now_ms + (backoff if delay_ms < 0 else delay_ms)
         job.outcome = "failed" if job.failures == ATTEMPTS else None
 
+    def lose(self, job):
+        if job.is_suspect or job.failures + 1 < ATTEMPTS:
+            self.fail(job)
+        job.owner, job.is_suspect = None, job.failures >= 2
+
     def wait(self):
         self.now_ms += 7 * self.random.randrange(15)  # never exactly at a lock's deadline
         self.state.expire_locks(self.now_ms / 1000, self.now_ms)
         self.state.release_due(self.now_ms)
         for job in self.jobs.values():
             if job.owner and job.deadline_ms <= self.now_ms:
-                self.fail(job)
+                self.lose(job)
 
     def disconnect(self):
         self.state.remove_owner(OWNERS[0], self.now_ms, is_clean=False)
         for job in self.jobs.values():
             if job.owner is OWNERS[0]:
-                self.fail(job)
+                self.lose(job)
 
     def write_letters(self):
         found = [each.offset for each in self.state.next_failures(1000)]
@@ -147,7 +158,7 @@ class Run:
                 page.keys.extend(self.jobs[page.base + slot].key for slot in page.slots)
             run_to_completion(state.restore_order())
         for job in self.jobs.values():
-            job.owner = None
+            job.owner, job.is_suspect = None, False
 
     def check(self):
         outcomes, progress = [job.outcome for job in self.jobs.values()], self.state.progress

@@ -54,6 +54,7 @@ from streambus_protocol import (
     ReplicaEndsRequest,
     ReplicaFetchRequest,
     ReplicaProgressRequest,
+    ReserveMemberRequest,
     SavedObject,
     WriteDeadLettersRequest,
     WriteMarkersRequest,
@@ -75,6 +76,7 @@ BETWEEN_BROKERS: dict[str, Any] = {
         sender, QueueOwner("q", 1, "t", 0, 0, 1), 0, False
     ),
     "write queue": lambda sender: WriteQueueStateRequest(sender, ()),
+    "reservation": lambda sender: ReserveMemberRequest(sender, "q", "m", 1),
     "dead letters": lambda sender: WriteDeadLettersRequest(sender, "t", 0, ()),
     "fetch": lambda node: ReplicaFetchRequest(node, 0, b"x" * 16, 0, 1 << 20, (), ()),
     "keepalive": lambda node: KeepaliveRequest(node, 0, b"x" * 16, 0),

@@ -249,6 +249,7 @@ from streambus_protocol._messages.links import (
     TransactionStart,
 )
 from streambus_protocol._messages.queues import (
+    ABANDONED,
     DELIVER_AT_HEADER,
     QUEUE_KIND,
     SHARE_KIND,
@@ -280,10 +281,13 @@ from streambus_protocol._messages.queues import (
     RedrivenPartition,
     RedriveQueueRequest,
     RedriveQueueResponse,
+    ReserveMemberRequest,
+    ReserveMemberResponse,
     WriteDeadLettersRequest,
     WriteQueueStateRequest,
     WriteQueueStateResponse,
     claim_checksum,
+    retry_batch_max,
 )
 from streambus_protocol._messages.status import (
     BrokerCondition,
@@ -367,6 +371,7 @@ from streambus_protocol._wire.trace import (
 from streambus_protocol.errors import ProtocolError
 
 __all__ = [
+    "ABANDONED",
     "ACKS_ALL",
     "ACKS_LEADER",
     "ACKS_NONE",
@@ -632,6 +637,8 @@ __all__ = [
     "ReplicaPosition",
     "ReplicaProgress",
     "ReplicaProgressRequest",
+    "ReserveMemberRequest",
+    "ReserveMemberResponse",
     "RestoreRequest",
     "RestoreResponse",
     "RevokeCertificatesRequest",
@@ -686,6 +693,7 @@ __all__ = [
     "read_batch_header",
     "read_lone_record",
     "replication_problem",
+    "retry_batch_max",
     "seal_entry",
     "set_append_time",
     "set_producer",

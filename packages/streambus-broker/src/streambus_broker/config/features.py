@@ -54,6 +54,10 @@ class Feature(Enum):
     LISTENERS = 7, "named listeners, each with its advertised address"
     SHORT_SALTS = 7, "SCRAM credentials with a salt of fewer than 8 bytes"
     FAILURE_DOMAINS = 7, "host ids; voters and all replica changes are spread over hosts and racks"
+    MEMBER_RESERVATIONS = (
+        7,
+        "a job that may crash workers has its last attempt alone on all brokers",
+    )
     PARTIAL_FAILURES = 7, "leaders and in-sync sets avoid slow disks and broken routes"
 
     def __init__(self, level: int, description: str) -> None:

@@ -37,7 +37,9 @@ SUSPECT = 6
 """Available, and may have crashed its earlier members."""
 BLOCKED = 7
 ACQUIRED = 8
-_STATES = range(ACQUIRED + 1)
+ISOLATED = 9
+"""A suspect before its last attempt, available only to a member that holds nothing else."""
+_STATES = range(ISOLATED + 1)
 _STORED_STATES = bytes(range(NEW)).ljust(256, b"\0")
 
 PAGE_OFFSETS = 1 << SLOT_BITS

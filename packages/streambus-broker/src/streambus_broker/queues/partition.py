@@ -18,13 +18,14 @@ from streambus_broker.network.calls import TimeSlice
 from streambus_broker.queues.batches import BatchReader
 from streambus_broker.queues.dead_letters import DeadLetterWriter
 from streambus_broker.queues.listing import JobListing
-from streambus_broker.queues.pages import ACQUIRED, BLOCKED, DEAD, FAILED, SUSPECT
+from streambus_broker.queues.pages import ACQUIRED, BLOCKED, DEAD, FAILED, ISOLATED, SUSPECT
 from streambus_broker.queues.reclaim import Holders, accept_late, relock, restore_active
 from streambus_broker.queues.scanner import LogScanner
 from streambus_broker.queues.state import QueueState, lock_lost_error
 from streambus_broker.queues.state_store import SUCCESS
 from streambus_broker.queues.state_writer import StateWriter
 from streambus_protocol import (
+    ABANDONED,
     AcknowledgeType,
     ErrorCode,
     ListJobsResponse,
@@ -349,7 +350,7 @@ class SharePartition:
         if not (0 <= ack.start < ack.stop and ack.type in _TYPES):
             detail = "an acknowledgement needs at least one offset, and a known type"
             raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
-        if ack.delay_ms != -1:
+        if ack.delay_ms != -1 and (ack.type, ack.delay_ms) != (AcknowledgeType.RELEASE, ABANDONED):
             settings, limit_ms = self._log.settings, DELAY_MS_MAX
             if "delete" in settings.cleanup_policy and settings.retention_ms != -1:
                 limit_ms = min(limit_ms, max(0, settings.retention_ms - 1))
@@ -424,6 +425,11 @@ class SharePartition:
         return bool(self.state.table.counts[SUSPECT]) and not self.closed
 
     @property
+    def has_isolated(self) -> bool:
+        """Whether a suspect could have its last attempt now."""
+        return bool(self.state.table.counts[ISOLATED]) and not (self.closed or self.writer.problem)
+
+    @property
     def limit(self) -> str:
         """The limit that keeps records from members now, or an empty string."""
         state, has_unread = self.state, self.state.cursor < self._scanner.end_offset
@@ -444,7 +450,7 @@ class SharePartition:
             state.available + unread, counts[ACQUIRED], state.waiting, counts[BLOCKED] + unstable,
             counts[FAILED], counts[DEAD], progress.totals, oldest_ms,
             progress.expired_ms, self.limit, self.writer.problem or self._letters.problem,
-            unstable, counts[SUSPECT],
+            unstable, counts[SUSPECT] + counts[ISOLATED],
         )  # fmt: skip
 
     async def list_jobs(self, request: ListJobsRequest) -> ListJobsResponse:

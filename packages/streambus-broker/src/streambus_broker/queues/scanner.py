@@ -6,8 +6,7 @@ from typing import TYPE_CHECKING
 
 from streambus_broker.log.transactions import CONTROL, TRANSACTIONAL
 from streambus_broker.queues.pages import DELAYED, NEW, PAGE_OFFSETS
-from streambus_broker.queues.state import ALONE_AFTER_FAILURES
-from streambus_protocol import AcquiredPartition, AcquiredRange
+from streambus_protocol import AcquiredPartition, AcquiredRange, retry_batch_max
 
 if TYPE_CHECKING:
     from streambus_broker.log.partition import PartitionLog
@@ -26,15 +25,38 @@ class FetchBudget:
     """What one fetch may still acquire, over all its partitions.
 
     Beyond ``records``, it may take ``extra_records`` more from the rest of its last batch.
+
+    Attributes:
+        taken: The number of records so far.
+        takes_suspect: Whether it may take a suspect.
+        is_reserved: Whether it takes only an isolated record.
+        shrinks_retries: Whether `retry_batch_max` applies; a native client applies it itself.
     """
 
-    __slots__ = ("extra_records", "is_untouched", "records", "size_bytes", "takes_suspect")
+    __slots__ = (
+        "extra_records",
+        "is_reserved",
+        "records",
+        "shrinks_retries",
+        "size_bytes",
+        "taken",
+        "takes_suspect",
+    )
 
     def __init__(self, records: int, size_bytes: int, extra_records: int) -> None:
         self.extra_records = extra_records
         self.records = records
         self.size_bytes = max(size_bytes, 1)
-        self.is_untouched = self.takes_suspect = True
+        self.taken = 0
+        self.takes_suspect = True
+        self.is_reserved = self.shrinks_retries = False
+
+    def limit_to(self, total: int) -> bool:
+        """Lower the limit of the whole fetch; False if it has that many records already."""
+        if self.taken >= total or not self.has_room:
+            return False
+        self.records, self.extra_records = min(self.records, total - self.taken), 0
+        return True
 
     @property
     def records_max(self) -> int:
@@ -175,12 +197,18 @@ class LogScanner:
         current: Batch | None = None
         known, taken = range(0), 0  # offsets that the current batch has, and how many are acquired
         while budget.records_max and (
-            found := state.next_range(owner, budget.records_max, takes_suspect=budget.takes_suspect)
+            found := state.next_range(
+                owner,
+                budget.records_max,
+                takes_suspect=budget.takes_suspect,
+                is_reserved=budget.is_reserved,
+            )
         ):
             start, stop, attempt = found
-            is_alone = attempt > ALONE_AFTER_FAILURES
-            if is_alone and not budget.is_untouched:
-                break
+            if attempt > 1 and (total := self._batch_max(found, budget)):
+                if not budget.limit_to(total):
+                    break
+                stop = min(stop, start + budget.records)
             if not budget.has_room:
                 if start not in known:
                     break
@@ -201,9 +229,9 @@ class LogScanner:
                 continues = ranges and ranges[-1][1:] == (start, attempt)  # in the next page
                 ranges.append((ranges.pop()[0] if continues else start, end, attempt))
                 taken += end - start
-                budget.records -= budget.records + budget.extra_records if is_alone else end - start
+                budget.records -= end - start
                 budget.size_bytes -= header.length * (end - start) // header.record_count
-                budget.is_untouched, start = False, end
+                budget.taken, start = budget.taken + end - start, end
             if start > found.start:
                 state.acquire(
                     owner, found if start == found.stop else found._replace(stop=start), now_s
@@ -211,6 +239,12 @@ class LogScanner:
             if node.steady_s() >= until_s:
                 break
         return self._encode(chosen) if chosen else None
+
+    def _batch_max(self, retried: AcquiredRange, budget: FetchBudget) -> int | None:
+        if self._state.is_suspect(retried.start):
+            return 1
+        attempts_max = self._state.settings.attempts_max
+        return retry_batch_max(retried.attempt, attempts_max) if budget.shrinks_retries else None
 
     def _encode(self, chosen: dict[int, tuple[Batch, list[Range]]]) -> AcquiredPartition:
         batches, merged = [], list[AcquiredRange]()

@@ -19,6 +19,7 @@ from streambus_broker.queues.batches import BatchCache
 from streambus_broker.queues.context import QueueContext
 from streambus_broker.queues.listing import check_listing
 from streambus_broker.queues.partition import SharePartition
+from streambus_broker.queues.reservations import Reservations
 from streambus_broker.queues.sessions import UNCLAIMED, PendingFetch, Session
 from streambus_broker.queues.state_store import StateStore
 from streambus_protocol import (
@@ -85,6 +86,7 @@ class QueueService:
 
     Attributes:
         store: Serves the coordinator's side.
+        reservations: Reserves members for isolated records.
     """
 
     def __init__(
@@ -96,6 +98,7 @@ class QueueService:
         take_producer_id: Callable[[], Awaitable[tuple[int, int]]],
     ) -> None:
         self.store = StateStore(node, coordinators, transport, jobs)
+        self.reservations = Reservations(node, transport, jobs)
         self._node = node
         self._coordinators = coordinators
         add = coordinators.add_partitions.add_to_transaction
@@ -126,7 +129,8 @@ class QueueService:
         if len(session.partitions) > len(request.partitions):  # deleted or moved partitions
             for where in [at for at, each in session.partitions.items() if each.closed]:
                 del session.partitions[where]
-        pending, ready = PendingFetch(self._node, call, session, request, access), []
+        pending = PendingFetch(self._node, call, session, request, access, self.reservations)
+        ready = []
         found = await self._open(request.group, request.partitions, session.partitions, create=True)
         granted = await self._check_claims(request.claims, found) if request.claims else ()
         session.holder_id = request.holder_id

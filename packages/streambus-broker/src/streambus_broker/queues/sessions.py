@@ -19,6 +19,7 @@ if TYPE_CHECKING:
 
     from streambus_broker.network.calls import Call
     from streambus_broker.partitions.node import Node
+    from streambus_broker.queues.reservations import Reservations
     from streambus_protocol import Acknowledgement, QueueFetchRequest
 
     PendingResult = QueueResult | asyncio.Future[QueueResult]
@@ -47,16 +48,23 @@ class Session:
         holder_id: Identifies a member that can reclaim locks; else 0.
         is_closed: Whether it has ended.
         suspect_in: The partition of the last suspect that it acquired.
+        shrinks_retries: Whether the broker must split failed batches, because the client does not.
+        is_reserved: Whether its member holds and gets nothing but this broker's isolated records.
+        acknowledged: During a reservation, an event that each acknowledgement sets.
     """
 
     __slots__ = (
+        "__weakref__",
+        "acknowledged",
         "extra_records",
         "fetch",
         "fetch_count",
         "holder_id",
         "is_closed",
+        "is_reserved",
         "member_id",
         "partitions",
+        "shrinks_retries",
         "suspect_in",
     )
 
@@ -65,7 +73,8 @@ class Session:
         self.partitions: dict[tuple[str, int], SharePartition] = {}
         self.fetch: PendingFetch | None = None
         self.fetch_count = self.extra_records = self.holder_id = 0
-        self.is_closed = False
+        self.is_closed = self.is_reserved = self.shrinks_retries = False
+        self.acknowledged: asyncio.Event | None = None
         self.suspect_in: SharePartition | None = None
 
     @property
@@ -87,6 +96,18 @@ class Session:
         self.partitions[where] = partition
         return True
 
+    @property
+    def holds_locks(self) -> bool:
+        """Whether it has locked any record."""
+        return any(
+            not each.closed and each.state.holds_locks(self) for each in self.partitions.values()
+        )
+
+    def wake(self) -> None:
+        """Try again to serve its waiting fetch."""
+        for partition in self.partitions.values():
+            partition.wake()
+
     def acknowledge(
         self, acks: Sequence[Acknowledgement], *, by_partition: bool = False
     ) -> list[PendingResult]:
@@ -106,6 +127,8 @@ class Session:
             or ready[ack[:2]].confirm(ack)
             for ack in acks
         ]
+        if self.acknowledged is not None:
+            self.acknowledged.set()
         if self.suspect_in is not None and not self.holds_suspect:
             self.suspect_in = None
             for partition in held.values():  # the waiting fetch may take the next suspect
@@ -150,7 +173,13 @@ class PendingFetch:
     """
 
     def __init__(
-        self, node: Node, call: Call, session: Session, request: QueueFetchRequest, access: object
+        self,
+        node: Node,
+        call: Call,
+        session: Session,
+        request: QueueFetchRequest,
+        access: object,
+        reservations: Reservations,
     ) -> None:
         self.results: list[AcquiredPartition] = []
         self.done: asyncio.Future[None] = node.loop.create_future()
@@ -159,10 +188,16 @@ class PendingFetch:
         self._session = session
         self._takes_suspect = request.takes_suspect
         self._access = access
+        self._reservations = reservations
+        # Unlike a member id, a holder id outlasts a rejoin, and so is the same at all brokers.
+        self._member = request.group, str(request.holder_id or request.member_id)
+        reservations.register(self._member, session)
         quota_bytes = _RESPONSE_BYTES_MAX if call.meter is None else call.meter.fetch_bytes_max
         limits = request.bytes_max, node.config.fetch_bytes_max, quota_bytes, _RESPONSE_BYTES_MAX
         self._budget = FetchBudget(request.records_max, int(min(limits)), session.extra_records)
+        self._budget.shrinks_retries = session.shrinks_retries
         self._wait_s = min(request.wait_max_ms, node.config.fetch_wait_ms_max) / 1000
+        self._is_admitted = False
         self._minimum: FetchMinimum | None = None
         self._partitions: list[SharePartition] = []
         self._timer: asyncio.TimerHandle | None = None
@@ -223,7 +258,12 @@ class PendingFetch:
 
     def _collect(self, partitions: list[SharePartition]) -> None:
         """Acquire from partitions that have changed; from all when the minimum is reached."""
-        if (minimum := self._minimum) is not None:
+        session, budget = self._session, self._budget
+        self._is_admitted = budget.has_room and self._reservations.admits(
+            self._member, session, self._partitions
+        )
+        budget.is_reserved = session.is_reserved
+        if (minimum := self._minimum) is not None and not session.is_reserved:
             limit_bytes = self._budget.size_bytes
             if not any(each.reaches(minimum, self._session, limit_bytes) for each in partitions):
                 return
@@ -245,7 +285,8 @@ class PendingFetch:
         return room_bytes > 0
 
     def _acquire(self, partition: SharePartition) -> None:
-        is_wanted = self._budget.has_room and partition.is_ready and self._has_memory()
+        has_room = self._is_admitted and self._budget.has_room
+        is_wanted = partition.is_ready and has_room and self._has_memory()
         if is_wanted:
             self._budget.takes_suspect = self._takes_suspect and not self._session.holds_suspect
         if is_wanted and (acquired := partition.acquire(self._session, self._budget)):

@@ -9,9 +9,12 @@ Rules:
     4. A waiting record holds no lock, and becomes available only after its due time.
     5. In an ordered queue, one record of each key is *active*, and the others are blocked. The next
        becomes active when the end of its predecessor is stored, so failover cannot reverse them.
-    6. After two failures a record is delivered alone. If it last lost its lock, a member also gets
-       only one such record at a time: a record that crashes members takes no others with it.
-       Sessions extend this rule to all partitions, and native clients to all leaders.
+    6. A record that loses its lock from its second attempt on is a *suspect*, and a member gets
+       one suspect at a time. Sessions extend this rule to all partitions, and native clients to all
+       leaders.
+    7. A lost lock ends only a suspect, whose last attempt is *isolated*: its member holds nothing
+       else (`reservations`). Any other record repeats that attempt as a suspect. So a crash takes
+       no other record with it, unless the queue allows no retry at all.
 
 Source: KIP-932 (share groups), KIP-1222 (lock renewal).
 """
@@ -33,6 +36,7 @@ from streambus_broker.queues.pages import (
     DEAD,
     DELAYED,
     FAILED,
+    ISOLATED,
     NEW,
     PAGE_OFFSETS,
     SUSPECT,
@@ -40,6 +44,7 @@ from streambus_broker.queues.pages import (
     PageTable,
 )
 from streambus_protocol import (
+    ABANDONED,
     AcknowledgeType,
     AcquiredRange,
     ErrorCode,
@@ -60,7 +65,7 @@ FAILED_MAX = 10_000
 DEAD_MAX = 1_000_000
 DEAD_PAGES_MAX = 10_000
 """Beyond this limit or `DEAD_MAX`, the earliest dead records can no longer be redriven."""
-ALONE_AFTER_FAILURES = 2
+_SUSPECT_FROM_FAILURES = 2
 _STEP_RECORDS = 2_000
 _REASON_CHARACTERS_MAX = 1_000
 
@@ -124,7 +129,7 @@ class QueueState:
     def available(self) -> int:
         """The number of tracked records that can be delivered."""
         counts = self.table.counts
-        return counts[AVAILABLE] + counts[NEW] + counts[SUSPECT]
+        return counts[AVAILABLE] + counts[NEW] + counts[SUSPECT] + counts[ISOLATED]
 
     @property
     def available_to_all(self) -> int:
@@ -262,20 +267,34 @@ class QueueState:
         return False
 
     def _make_available(self, page: Page, index: int) -> None:
-        is_suspect = page.base + page.slots[index] in self._suspects
-        self.table.set_state(page, index, SUSPECT if is_suspect else AVAILABLE)
+        state = AVAILABLE
+        if page.base + page.slots[index] in self._suspects:
+            state = ISOLATED if self._is_last_attempt(page, index) else SUSPECT
+        self.table.set_state(page, index, state)
+
+    def _is_last_attempt(self, page: Page, index: int) -> bool:
+        return page.failures[index] + 1 >= self.settings.attempts_max
 
     def next_range(
-        self, owner: object, count_max: int, *, takes_suspect: bool = True
+        self,
+        owner: object,
+        count_max: int,
+        *,
+        takes_suspect: bool = True,
+        is_reserved: bool = False,
     ) -> AcquiredRange | None:
-        """Choose consecutive records for `acquire`."""
-        count_max = min(count_max, self.free_locks)
-        if not count_max or (found := self._next_record(owner, takes_suspect)) is None:
+        """Choose consecutive records for `acquire`. A reserved owner gets only an isolated one."""
+        if not (count_max := min(count_max, self.free_locks)):
+            return None
+        if is_reserved:
+            found = self.table.first(ISOLATED) if self.table.counts[ISOLATED] else None
+        else:
+            found = self._next_record(owner, takes_suspect)
+        if found is None:
             return None
         page, index = found
         start, failures = page.base + page.slots[index], page.failures[index]
-        is_single = page.states[index] == SUSPECT or failures >= ALONE_AFTER_FAILURES
-        count = 1 if is_single else page.run_length(index, count_max)
+        count = 1 if start in self._suspects else page.run_length(index, count_max)
         return AcquiredRange(start, start + count, failures + 1)
 
     def _next_record(self, owner: object, takes_suspect: bool) -> tuple[Page, int] | None:
@@ -294,6 +313,14 @@ class QueueState:
             return table.first(AVAILABLE, continues=not is_ordered)
         return table.first(NEW) if counts[NEW] else None
 
+    def is_suspect(self, offset: int) -> bool:
+        """Whether a record may have crashed its earlier members."""
+        return offset in self._suspects
+
+    def holds_locks(self, owner: object) -> bool:
+        """Whether an owner has locked any record."""
+        return any(lock.owner is owner for lock in self._locks.locks)
+
     def holds_suspect(self, owner: object) -> bool:
         """Whether an owner has locked a record that may have crashed its earlier members."""
         offset = self._held_suspects.get(owner)
@@ -303,7 +330,7 @@ class QueueState:
         """Lock the result of `next_range`, or its beginning."""
         start, stop, attempt = chosen
         [(page, index, _)] = self.table.spans(start, stop)
-        if page.states[index] == SUSPECT:
+        if start in self._suspects:
             self._held_suspects[owner] = start
         self.table.set_state(page, index, ACQUIRED, stop - start)
         self._lock(start, stop, owner, attempt, now_s)
@@ -356,6 +383,9 @@ class QueueState:
             for page, index in self._find_all(offsets):
                 self._retry(page, index, max(ack.delay_ms, 0), now_ms)
             return
+        if ack.delay_ms == ABANDONED:
+            self._lose(offsets, ack.reason or "abandoned in its last attempt", now_ms)
+            return
         if self._suspects:
             self._suspects.difference_update(offsets)
         if ack.type == AcknowledgeType.ACCEPT:
@@ -376,6 +406,16 @@ class QueueState:
         if self._suspects or self.succeeded:
             self._suspects.difference_update(range(start, stop))
             self.succeeded.difference_update(range(start, stop))
+
+    def isolate_last_attempts(self, start: int, stop: int) -> None:
+        """Make suspects of those released records that have one attempt left."""
+        for page, first, end in self.table.spans(start, stop):
+            for index in range(first, end):
+                state = page.states[index]
+                if state in (AVAILABLE, BACKOFF) and self._is_last_attempt(page, index):
+                    self._suspects.add(page.base + page.slots[index])
+                    if state == AVAILABLE:
+                        self._make_available(page, index)
 
     def expire_locks(self, now_s: float, now_ms: int) -> None:
         """Fail the attempts whose locks have expired."""
@@ -412,11 +452,16 @@ class QueueState:
             self._make_available(page, index)
 
     def _lose(self, offsets: Iterable[int], reason: str, now_ms: int) -> None:
-        suspect_from = min(ALONE_AFTER_FAILURES, self.settings.attempts_max - 1)
+        suspect_from = min(_SUSPECT_FROM_FAILURES, self.settings.attempts_max - 1)
         for page, index in self._find_all(offsets):
+            offset = page.base + page.slots[index]
+            is_spared = self._is_last_attempt(page, index) and offset not in self._suspects
             if page.failures[index] + 1 >= suspect_from:
-                self._suspects.add(page.base + page.slots[index])
-            self._fail(page, index, -1, reason, now_ms)
+                self._suspects.add(offset)
+            if is_spared and self.settings.attempts_max > 1 and offset not in self.succeeded:
+                self._make_available(page, index)
+            else:
+                self._fail(page, index, -1, reason, now_ms)
 
     def _fail(self, page: Page, index: int, delay_ms: int | None, reason: str, now_ms: int) -> None:
         """Count a failed attempt. ``delay_ms`` is -1 for the backoff, and None for no retry."""

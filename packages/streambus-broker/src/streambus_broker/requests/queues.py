@@ -31,6 +31,7 @@ if TYPE_CHECKING:
         QueuePartitionStatus,
         ReadQueueStateRequest,
         RedriveQueueRequest,
+        ReserveMemberRequest,
         WriteDeadLettersRequest,
         WriteQueueStateRequest,
     )
@@ -132,6 +133,10 @@ class QueuesApi:
     def write_state(self, _call: Call, request: WriteQueueStateRequest) -> Awaitable[Any]:
         """Handle WRITE_QUEUE_STATE."""
         return self.service.store.serve_write(request)
+
+    def reserve(self, _call: Call, request: ReserveMemberRequest) -> Awaitable[Any]:
+        """Handle RESERVE_MEMBER."""
+        return self.service.reservations.serve(request)
 
     def write_letters(self, _call: Call, request: WriteDeadLettersRequest) -> Awaitable[Any]:
         """Handle WRITE_DEAD_LETTERS."""

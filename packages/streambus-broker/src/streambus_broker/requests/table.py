@@ -355,6 +355,7 @@ def queue_rows(api: QueuesApi) -> Iterable[ApiHandler]:
         _client(ApiKey.LIST_JOBS, api.list_jobs, _READ, access.queue_topic, _UNAUDITED),
         _broker(ApiKey.READ_QUEUE_STATE, api.read_state, _OPERATE, access.broker, _UNAUDITED),
         _broker(ApiKey.WRITE_QUEUE_STATE, api.write_state, _OPERATE, access.broker, _UNAUDITED),
+        _broker(ApiKey.RESERVE_MEMBER, api.reserve, _OPERATE, access.broker, _UNAUDITED),
         _broker(ApiKey.WRITE_DEAD_LETTERS, api.write_letters, _OPERATE, access.broker, _UNAUDITED),
     )  # fmt: skip
 

@@ -41,7 +41,13 @@ from streambus_client.errors import (
     RequestTimedOutError,
     error_for,
 )
-from streambus_protocol import QUEUE_KIND, AcknowledgeType, ErrorCode, QueueAcknowledgeRequest
+from streambus_protocol import (
+    ABANDONED,
+    QUEUE_KIND,
+    AcknowledgeType,
+    ErrorCode,
+    QueueAcknowledgeRequest,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -213,7 +219,9 @@ class QueueCore:
         self.polls.on_call(now)
         if count_max is None:
             self._window.update(1)
-        task = self.ledger.take(count_max or self._window.size + 1, now, is_mixed=True)
+        task = self.ledger.take(
+            count_max or self._window.size + 1, now, attempts_max=self.fetcher.attempts_max
+        )
         if task is not None:
             self.polls.on_records(len(task.records), now)
         if not self.ledger.ready:
@@ -423,7 +431,10 @@ class QueueCore:
         unfinished, run.active = [task for task in run.active if task.records], {}
         self.run, self.stopped, self.ledger.running = None, False, ()
         for task in unfinished:
-            self.ledger.finish(task, released("the handler did not finish before shutdown"))
+            delay_ms = ABANDONED if len(task.records) > 1 else GROUP_BACKOFF
+            self.ledger.finish(
+                task, released("the handler did not finish before shutdown", delay_ms)
+            )
         self.ledger.return_unstarted(lambda _: True)
         self._status.ended = "stopped", "run has returned"
         if isinstance(run.failure, Exception):

@@ -165,6 +165,8 @@ class Delivery:
         was_detached: Whether outcomes have had to wait for a claim.
         started: When the program received each unacknowledged record, by offset; oldest first.
         outcomes: The offsets whose acknowledgements are not sent yet.
+        is_batched: Whether the program has received some of its records together with others.
+        abandoned: The offsets of batches that were released without the program's outcome.
         lost: Why the locks of started records have ended, by offset.
         late: The entries of ``lost`` whose records were then accepted.
         successors: The later deliveries of lost records whose handlers still run, by offset.
@@ -184,6 +186,8 @@ class Delivery:
     was_detached: bool = False
     started: dict[int, float] = field(default_factory=dict)
     outcomes: dict[Outcome, list[int]] = field(default_factory=dict)
+    is_batched: bool = False
+    abandoned: set[int] = field(default_factory=set)
     lost: dict[int, ClientError] = field(default_factory=dict)
     late: dict[int, ClientError] = field(default_factory=dict)
     successors: dict[int, Delivery] = field(default_factory=dict)

@@ -8,7 +8,8 @@ Rules:
     3. A record starts only while its lock is known to be valid.
     4. Locks are renewed until the record has an outcome, or the handler timeout releases it.
     5. Every outcome that the program chose is confirmed, or else logged and kept for ``commit``.
-    6. A record that returns while its handler still runs belongs to that handler.
+    6. A record that returns while its handler still runs belongs to that handler, unless it
+       is part of a batch that has timed out.
     7. A success is reported even after the lock has ended.
 """
 
@@ -26,7 +27,13 @@ from streambus_client._queue.leader import Delivery, read_acquired
 from streambus_client._queue.tasks import ACCEPT, RENEW, RETURN, QueueTask, rejected, released
 from streambus_client._types import TopicPartition
 from streambus_client.errors import AcknowledgeError, ClientError, error_for
-from streambus_protocol import Acknowledgement, ErrorCode, QueueAcknowledgeRequest
+from streambus_protocol import (
+    ABANDONED,
+    Acknowledgement,
+    ErrorCode,
+    QueueAcknowledgeRequest,
+    retry_batch_max,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Sequence
@@ -42,8 +49,6 @@ _ValueT = TypeVar("_ValueT")
 
 _RENEW_S_MAX = 3.0
 """Long locks are renewed this often too, which also detects a dead connection."""
-_ALONE_FROM_ATTEMPT = 3
-"""From this attempt on the broker delivers a record alone, so that it cannot fail others."""
 _CHECK_S_MIN = 0.005
 _REQUEST_RANGES_MAX = 500
 _IN_FLIGHT_MAX = 16
@@ -163,12 +168,19 @@ class Ledger:
         for task in self.running:
             for record, earlier in zip(task.records, task.deliveries, strict=False):
                 if (offset := record.offset) in earlier.lost and fetched.get(offset) == record:
+                    if offset in earlier.successors.get(offset, earlier).abandoned:
+                        continue  # it would fail again with the record that hangs
+                    delivery.is_batched |= earlier.is_batched
                     earlier.successors[offset], delivery.started[offset] = delivery, now
                     del fetched[offset]
         delivery.unstarted = deque(fetched.values())
 
-    def take(self, count_max: int, now: float, *, is_mixed: bool = False) -> QueueTask | None:
-        """Start the next records. Unless ``is_mixed``, they have the same topic and attempt."""
+    def take(self, count_max: int, now: float, *, attempts_max: int = 0) -> QueueTask | None:
+        """Start the next records, which have the same topic and attempt.
+
+        A poll passes ``attempts_max``. It may mix records; but nothing bisects its batches, so they
+        shrink towards the last attempt.
+        """
         ready = self.ready
         while ready:
             if now < (first := ready[0]).expires_at and first.unstarted:
@@ -177,7 +189,10 @@ class Ledger:
         else:
             return None
         first.leader.started_at = now
-        if count_max == 1 or first.attempt >= _ALONE_FROM_ATTEMPT:
+        is_mixed = attempts_max > 0
+        if is_mixed and (limit := retry_batch_max(first.attempt, attempts_max)):
+            count_max, is_mixed = min(count_max, limit), False
+        if count_max == 1:
             record = first.unstarted.popleft()
             first.started[record[2]] = now
             if not first.unstarted:
@@ -186,13 +201,15 @@ class Ledger:
         task = QueueTask([], [])
         for each in list(ready):
             is_alike = each.attempt == first.attempt and each.where.topic == first.where.topic
-            fits = is_alike or (is_mixed and each.attempt < _ALONE_FROM_ATTEMPT)
+            fits = is_alike or (is_mixed and not retry_batch_max(each.attempt, attempts_max))
             count = min(count_max - len(task.records), len(each.unstarted))
             if count and fits and now < each.expires_at:
                 records = list(starmap(each.unstarted.popleft, repeat((), count)))
                 each.started.update(zip(map(_offset_of, records), repeat(now)))
                 task.records += records
                 task.deliveries += [each] * count
+                if len(task.records) > 1:
+                    first.is_batched = each.is_batched = True
                 if not each.unstarted:
                     ready.remove(each)
         return task
@@ -283,8 +300,12 @@ class Ledger:
             if delivery.started and _oldest_start(delivery) <= until:
                 offsets = [offset for offset, at in delivery.started.items() if at <= until]
                 self._mark_lost(delivery, offsets, reason)
+                outcome = released(reason)
+                if delivery.is_batched:  # any record of the batch may be at fault
+                    outcome = released(reason, ABANDONED)
+                    delivery.abandoned.update(offsets)
                 for offset in offsets:
-                    self._settle(delivery, offset, released(reason))
+                    self._settle(delivery, offset, outcome)
                 self._count_failure(
                     f"releasing {len(offsets)} record(s) of {delivery.where} from offset"
                     f" {offsets[0]}: {reason}"

@@ -107,6 +107,7 @@ class ApiKey(IntEnum):
     READ_QUEUE_STATE = 140
     WRITE_QUEUE_STATE = 141
     WRITE_DEAD_LETTERS = 142
+    RESERVE_MEMBER = 143
 
 
 class Api(NamedTuple):
@@ -255,6 +256,7 @@ APIS: dict[int, Api] = {
         Api(ApiKey.READ_QUEUE_STATE, 0, 1, qm.ReadQueueStateRequest, qm.ReadQueueStateResponse),
         Api(ApiKey.WRITE_QUEUE_STATE, 0, 1, qm.WriteQueueStateRequest, qm.WriteQueueStateResponse),
         Api(ApiKey.WRITE_DEAD_LETTERS, 0, 0, qm.WriteDeadLettersRequest, qm.QueueResult),
+        Api(ApiKey.RESERVE_MEMBER, 0, 0, qm.ReserveMemberRequest, qm.ReserveMemberResponse),
     )
 }
 

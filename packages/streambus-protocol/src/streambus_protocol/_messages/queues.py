@@ -18,6 +18,18 @@ QUEUE_KIND = "queue"
 """A request of this kind creates a share group with the native defaults."""
 DELIVER_AT_HEADER = "streambus.deliver_at"
 """The record header with the earliest delivery time: milliseconds since 1970, in ASCII digits."""
+ABANDONED = -2
+"""The delay of a release that counts like a lost lock: any of its records may be at fault."""
+
+
+def retry_batch_max(attempt: int, attempts_max: int) -> int | None:
+    """The most records that may share an attempt in a program that does not bisect its batches.
+
+    A batch is first retried whole, which None stands for. It then shrinks, so that a record has its
+    last attempt alone.
+    """
+    remaining = max(attempts_max - attempt, 0)
+    return None if attempt <= (2 if remaining else 1) or remaining > 3 else 1 << 3 * remaining
 
 
 class AcknowledgeType(IntEnum):
@@ -122,7 +134,7 @@ class QueueFetchResponse(NamedTuple):
     The locks expire after ``lock_ms``. A record that fails in attempt ``attempts_max`` is not
     retried. QUEUE_LIMIT_REACHED is reported only when the wait ends without records.
     ``has_suspects``: the session holds a suspect, or one is available. ``spares_attempts``: the
-    broker honours the delay of a return.
+    broker honours the delay of a return, and `ABANDONED`.
     """
 
     throttle_ms: UInt32
@@ -433,3 +445,19 @@ class WriteDeadLettersRequest(NamedTuple):
     topic: str
     partition: Int32
     batches: tuple[bytes, ...]
+
+
+class ReserveMemberRequest(NamedTuple):
+    """Ask a broker to deliver nothing to a queue's member for ``lease_ms``; 0 ends the lease."""
+
+    broker_id: Int32
+    group: str
+    member_id: str
+    lease_ms: UInt32
+
+
+class ReserveMemberResponse(NamedTuple):
+    """``is_granted``: no other sender has a lease. ``holds_locks``: the member has records here."""
+
+    is_granted: bool
+    holds_locks: bool

@@ -52,6 +52,8 @@ if TYPE_CHECKING:
 
 _RECORD_LIMIT = 1
 """The acquire mode in which a fetch never exceeds its limit (KIP-1206)."""
+_RESERVED_WAIT_MS = 5
+"""librdkafka asks one broker at a time, and must soon reach the one that has reserved it."""
 _NOTHING = (OK, b"", ())
 
 
@@ -129,7 +131,22 @@ class ShareAcknowledge(ShareHandler):
             return Outcome(Code.INVALID_RECORD_STATE, "share.renew.acknowledge.enable is false")
         results = self._session.owner.acknowledge(ranges, by_partition=True)
         self._pending += ((key, each) for each in dict.fromkeys(results))
+        if self._may_be_bystanders and not isinstance(results[0], tuple):
+            for each in ranges:
+                self._session.owner.partitions[where].state.isolate_last_attempts(
+                    each.start, each.stop
+                )
         return OK
+
+    @cached_property
+    def _may_be_bystanders(self) -> bool:
+        """Whether all records are released: the bad one may be from another broker."""
+        return len(self.node.state.brokers) > 1 and all(
+            kind == AcknowledgeType.RELEASE
+            for batches in self._batches.values()
+            for batch in batches
+            for kind in batch.acknowledge_types
+        )
 
     async def _wait_for_commit(self) -> None:
         results = await self.groups.queues.service.committed([each for _, each in self._pending])
@@ -236,7 +253,10 @@ class ShareFetch(ShareAcknowledge):
             is_strict = request.share_acquire_mode == _RECORD_LIMIT or not self._pending
             extra = session.extra_records(request.max_records, self.node.loop.time())
             session.owner.extra_records = 0 if is_strict else extra
-            limits = request.max_records, max(0, request.max_bytes), max(0, request.max_wait_ms)
+            wait_ms = max(0, request.max_wait_ms)
+            if self.groups.queues.service.reservations.is_reserved_elsewhere(self._key):
+                wait_ms = min(wait_ms, _RESERVED_WAIT_MS)
+            limits = request.max_records, max(0, request.max_bytes), wait_ms
             native = QueueFetchRequest(*self._key, tuple(keys), *limits)
             response = await self.groups.queues.service.fetch(
                 call, native, (self._access_version, self.caller), session.owner, request.min_bytes

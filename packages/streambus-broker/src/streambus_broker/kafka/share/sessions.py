@@ -46,6 +46,7 @@ class ShareSession:
     def __init__(self, connection: Connection, owner: Session) -> None:
         self.connection = connection
         self.owner = owner
+        owner.shrinks_retries = True
         self.epoch = 1
         self.partitions: dict[PartitionKey, None] = {}
         self.responded_s = -math.inf
@@ -104,8 +105,12 @@ class ShareSessions:
             raise _limit_error()
 
     def close(self, key: SessionKey) -> None:
-        """End a session, and return its records without counting an attempt."""
-        self._remove(key).owner.close(is_clean=True)
+        """End a session; its attempts have failed.
+
+        A program that raises closes its consumer too, and would else get the record forever
+        (KAFKA-19972).
+        """
+        self._remove(key).owner.close(is_clean=False)
 
     def on_connection_closed(self, connection: Connection) -> None:
         """End a connection's sessions; their attempts have failed."""
