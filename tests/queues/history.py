@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from itertools import combinations, permutations
 
 from streambus_protocol import DELIVER_AT_HEADER, AcknowledgeType
-from tests.queues.raw import ACCEPT, REJECT, RELEASE, RENEW, Job
+from tests.queues.raw import ACCEPT, REJECT, RELEASE, RENEW, RETURN, Job
 from tests.support.history import CheckFailedError
 
 
@@ -119,6 +119,14 @@ class QueueHistory:
         may_be_late = (
             again.reclaims and again.ending == ACCEPT and again.asked_ms <= first.granted_ms
         )
+        if (
+            first.has_confirmed(RETURN)
+            and first.delay_ms > 0
+            and has_true_clocks
+            and not may_be_late
+        ):
+            due_ms = first.held_ms + first.delay_ms
+            require(again.granted_ms >= due_ms, "a postponed record came early", due_ms, *pair)
         if first.has_confirmed(RELEASE) and not may_be_late:
             require(again.job.attempt > first.job.attempt, "an attempt was forgotten", *pair)
             backoff_ms = self.settings["retry_wait_ms"] << first.job.attempt - 1

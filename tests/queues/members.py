@@ -116,7 +116,7 @@ class RawWorker(Worker):
         led = tuple(QueuePartition(*at) for at, log in logs.items() if at[0] == TOPIC and log.leads)
         count, size_bytes = random.choice((1, 5, 50)), random.choice((1, 1 << 20, 1 << 20))
         request, asked_ms = (
-            QueueFetchRequest(GROUP, "m", led, count, size_bytes, 500),
+            QueueFetchRequest(GROUP, self.process.name, led, count, size_bytes, 500),
             scenario.now_ms(),
         )
         found = led and (await link.request(request, QueueFetchResponse, _TIMEOUT_S)).partitions
@@ -159,11 +159,15 @@ class RawWorker(Worker):
         scenario, acks, renewed = self._scenario, [], []
         for each, kind in zip(held, kinds, strict=True):
             each.ending = None if kind == RENEW else kind
-            each.delay_ms = random.choice((-1, -1, 0, 200, 1500)) if kind == RELEASE else -1
+            each.delay_ms = (
+                random.choice((-1, -1, 0, 200, 1500)) if kind in (RELEASE, RETURN) else -1
+            )
             where = TOPIC, each.partition, each.job.offset, each.job.offset + 1
             attempt = random.choice((0, each.job.attempt))
             acks.append(Acknowledgement(*where, int(kind), attempt, each.delay_ms, None))
-        request = QueueAcknowledgeRequest(GROUP, "m", tuple(acks), closing=random.random() < 0.03)
+        request = QueueAcknowledgeRequest(
+            GROUP, self.process.name, tuple(acks), closing=random.random() < 0.03
+        )
         sent_ms = scenario.now_ms()
         response = await link.request(request, QueueAcknowledgeResponse, _TIMEOUT_S)
         for each, kind, (error, _) in zip(held, kinds, response.results, strict=True):

@@ -5,10 +5,12 @@ import logging
 import re
 
 from tests.cluster.mutant_injection import injected
+from tests.queues.culprits import CulpritScenario
 from tests.queues.scenario import QueueScenario
 from tests.support.history import CheckFailedError
 from tests.support.seeded_bugs import Mutant
 
+_BYSTANDER = "another job died"
 MUTANTS = [
     Mutant(
         "foreign-lock-accepted", "queues.locks", "LockTable.holds",
@@ -60,6 +62,14 @@ MUTANTS = [
         "key-stays-blocked", "queues.state", "QueueState.finish_failed",
         "page.keys[index:index + 1]", "()", "no progress",
     ),
+    Mutant(
+        "shared-crash-is-final", "queues.state", "QueueState._lose",
+        "offset not in self._suspects", "False", _BYSTANDER,
+    ),
+    Mutant(
+        "reserved-at-one-broker", "queues.reservations", "Reservations._reserve",
+        "self._broker_ids()", "()", _BYSTANDER,
+    ),
 ]  # fmt: skip
 """The ``effect`` of each is a pattern for the message of the check that has to fail."""
 
@@ -69,7 +79,8 @@ def first_failing_seed(mutant, seeds):
     with injected(mutant):
         for seed in seeds:
             try:
-                QueueScenario(seed, short=True).run()
+                is_crash = mutant.effect == _BYSTANDER
+                (CulpritScenario(seed) if is_crash else QueueScenario(seed, short=True)).run()
             except CheckFailedError as error:
                 if re.search(mutant.effect, str(error)):
                     return seed

@@ -236,6 +236,13 @@ class QueueScenario(GroupScenario):
     def _check_limits(self, partition, stopped_at):
         state, counts = partition.state, partition.state.table.counts
         require(counts[ACQUIRED] <= self.settings["locks_max"], "limit: too many locks", counts)
+        for lock in state._locks.locks:
+            if lock.attempt == self.settings["attempts_max"] and state.is_suspect(lock.start):
+                states = [each.state for each in lock.owner.partitions.values() if not each.closed]
+                held = [
+                    one for each in states for one in each._locks.locks if one.owner is lock.owner
+                ]
+                require(held == [lock], "a suspect shared its last attempt", *held)
         if counts[FAILED] >= _FAILED_MAX:
             cursor = stopped_at.setdefault(
                 (partition, state.progress.totals.dead_lettered), state.cursor

@@ -140,6 +140,32 @@ def test_closing_fails_the_attempt(broker):
             assert [each.delivery_count() for each in take(1, consumer)] == [attempt]
 
 
+@pytest.mark.timeout(300)
+@pytest.mark.parametrize("closes", [False, True])
+def test_bad_record_that_fails_whole_polls_is_the_only_one_given_up(tmp_path, closes):
+    with ExitStack() as stack:
+        site, counts = Site(stack, tmp_path, 3), []
+        site.admin.create_queue("g", "input", settings={"attempts_max": 3, "retry_wait_ms": 0})
+        for number, value in enumerate([b"bad", *VALUES[:29]]):
+            site.producer.send("input", value, partition=number % 3)
+
+        def has_finished():
+            with member(site.kafka, "explicit", "input") as consumer:
+                while site.admin.describe_queue("g").unfinished:
+                    records = consumer.poll(0.2)
+                    bad = [each.delivery_count() for each in records if each.value() == b"bad"]
+                    counts.extend(bad)
+                    if bad and closes:
+                        return False
+                    for each in records:
+                        consumer.acknowledge(each, AcknowledgeType["RELEASE" if bad else "ACCEPT"])
+            return True
+
+        site.wait(has_finished, "every record")
+        queue = site.admin.describe_queue("g")
+    assert (queue.accepted, queue.given_up, counts) == (29, 1, [1, 2, 3])
+
+
 @pytest.mark.timeout(900)
 def test_no_confirmed_record_returns_while_brokers_are_killed(tmp_path):
     seen, confirmed = set(), set()

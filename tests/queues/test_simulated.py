@@ -5,6 +5,7 @@ from collections import Counter
 import pytest
 
 from tests.cluster.mutant_injection import injected
+from tests.queues.culprits import CulpritScenario
 from tests.queues.mutants import MUTANTS, first_failing_seed
 from tests.queues.routine import RoutineScenario
 from tests.queues.scenario import QueueScenario
@@ -33,6 +34,11 @@ def test_a_leader_that_does_not_wait_for_holders_is_found():
     )  # fmt: skip
     with injected(mutant), pytest.raises(CheckFailedError, match=mutant.effect):
         run_routine_seeds()
+
+
+@pytest.mark.parametrize("seed", range(6))
+def test_only_the_jobs_that_crash_workers_die(seed):
+    CulpritScenario(seed).run()
 
 
 def test_a_seed_repeats_exactly():

@@ -398,7 +398,7 @@ class Broker(BrokerAliases):
         rows = (
             *table.record_rows(node, quorum, self.handlers),
             *table.topic_rows(node, quorum, self.schemas),
-            *table.group_rows(node, quorum, self.coordinators),
+            *table.group_rows(node, quorum, self.coordinators, self.jobs),
             *table.transaction_rows(node, self.coordinators),
             *table.operator_rows(node, quorum, self.status),
             *table.security_rows(node, quorum, self.logins),

@@ -251,6 +251,7 @@ from streambus_protocol._messages.links import (
 from streambus_protocol._messages.queues import (
     ABANDONED,
     DELIVER_AT_HEADER,
+    NEW_QUEUE_RETRIES,
     QUEUE_KIND,
     SHARE_KIND,
     Acknowledgement,
@@ -392,6 +393,7 @@ __all__ = [
     "LATEST",
     "MAX_TIMESTAMP",
     "NEW_PARTITION",
+    "NEW_QUEUE_RETRIES",
     "NO_OFFSET",
     "NO_PRODUCER",
     "NO_PRODUCER_ID",

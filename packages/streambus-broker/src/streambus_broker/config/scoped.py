@@ -145,7 +145,8 @@ class GroupSettings:
         minimum=1, maximum=LOCKS_MAX, unlimited=True, level=6,
     )  # fmt: skip
     attempts_max: int = setting(
-        5, "failed attempts after which a queue stops retrying a record",
+        5, "failed attempts after which a queue stops retrying a record; a new native queue "
+        "without retry settings gets 15",
         minimum=1, maximum=255, level=6,
     )  # fmt: skip
     retry_wait_ms: int = setting(
@@ -155,7 +156,8 @@ class GroupSettings:
         minimum=0, maximum=DAY_MS, unlimited=True, level=6,
     )  # fmt: skip
     retry_wait_ms_max: int = setting(
-        30 * SECOND_MS, "backoff in ms at which the doubling stops",
+        30 * SECOND_MS, "backoff in ms at which the doubling stops; a new native queue without "
+        "retry settings gets 5 minutes",
         minimum=0, maximum=DAY_MS, level=6,
     )  # fmt: skip
     dead_letter_topic: str = setting(

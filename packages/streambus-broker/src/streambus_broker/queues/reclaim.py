@@ -18,7 +18,15 @@ from __future__ import annotations
 import math
 from typing import TYPE_CHECKING
 
-from streambus_broker.queues.pages import ACQUIRED, AVAILABLE, BACKOFF, BLOCKED, NEW, SUSPECT
+from streambus_broker.queues.pages import (
+    ACQUIRED,
+    AVAILABLE,
+    BACKOFF,
+    BLOCKED,
+    ISOLATED,
+    NEW,
+    SUSPECT,
+)
 from streambus_protocol import AcquiredRange
 
 if TYPE_CHECKING:
@@ -27,7 +35,7 @@ if TYPE_CHECKING:
 
 _GRACE_S_MIN, _GRACE_S_MAX = 3.0, 10.0
 """The grace period is the lock duration, within these limits. A client needs about 2 s."""
-_UNLOCKED = AVAILABLE, NEW, SUSPECT
+_UNLOCKED = AVAILABLE, NEW, SUSPECT, ISOLATED
 
 
 class Holders:
@@ -120,6 +128,8 @@ def relock(state: QueueState, owner: object, ack: Acknowledgement, now_s: float)
         for found in map(state.table.find, offsets)
     )
     for offset in offsets if is_free else ():
+        if ack.attempt >= state.settings.attempts_max:  # the holder may run other records
+            state.clear_suspect(offset)
         state.acquire(owner, AcquiredRange(offset, offset + 1, ack.attempt), now_s)
     return is_free
 

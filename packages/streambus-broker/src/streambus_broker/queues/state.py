@@ -317,6 +317,10 @@ class QueueState:
         """Whether a record may have crashed its earlier members."""
         return offset in self._suspects
 
+    def clear_suspect(self, offset: int) -> None:
+        """Keep a lost lock from ending a record whose last attempt is not isolated."""
+        self._suspects.discard(offset)
+
     def holds_locks(self, owner: object) -> bool:
         """Whether an owner has locked any record."""
         return any(lock.owner is owner for lock in self._locks.locks)

@@ -30,6 +30,7 @@ from streambus_broker.requests.authorizer import hidden_topic_error
 from streambus_broker.requests.fast_path import heartbeat_fast_path
 from streambus_protocol import (
     NO_OFFSET,
+    QUEUE_KIND,
     AlterGroupRequest,
     AlterGroupResponse,
     CommitOffsetsRequest,
@@ -50,6 +51,7 @@ if TYPE_CHECKING:
     from streambus_broker.coordinators.coordinator import Coordinator
     from streambus_broker.coordinators.service import CoordinatorService
     from streambus_broker.coordinators.shard import Group
+    from streambus_broker.jobs import Jobs
     from streambus_broker.network.calls import Call
     from streambus_broker.partitions.interfaces import Propose
     from streambus_broker.partitions.node import Node
@@ -68,9 +70,13 @@ class GroupsApi:
         node: This broker.
         coordinators: This broker's coordinators.
         propose: Changes the metadata.
+        jobs: Runs background tasks.
     """
 
-    def __init__(self, node: Node, coordinators: CoordinatorService, propose: Propose) -> None:
+    def __init__(
+        self, node: Node, coordinators: CoordinatorService, propose: Propose, jobs: Jobs
+    ) -> None:
+        self._jobs = jobs
         self._propose = propose
         self._node = node
         self._coordinators = coordinators
@@ -81,7 +87,12 @@ class GroupsApi:
         coordinator = self._coordinators.for_group(request.group)
         if self._node.state.acls and not request.leaving:
             self._check_patterns(call, request.topics[:TOPICS_MAX])  # more are refused anyway
+        is_new_queue = request.kind == QUEUE_KIND and request.group not in coordinator.shard.groups
         coordinator.heartbeat(call, request)
+        if is_new_queue and not request.leaving:
+            from streambus_broker.queues.retry_defaults import store_retry_defaults
+
+            self._jobs.spawn(store_retry_defaults(self._node, self._propose, request.group))
 
     def _check_patterns(self, call: Call, topics: tuple[str, ...]) -> None:
         """Refuse a pattern that would assign a denied topic; the pipeline checks only its text."""

@@ -50,6 +50,7 @@ if TYPE_CHECKING:
 
     from streambus_broker.backup.coordinator import BackupCoordinator
     from streambus_broker.coordinators.service import CoordinatorService
+    from streambus_broker.jobs import Jobs
     from streambus_broker.liveness.control import ControllerService
     from streambus_broker.partitions.node import Node
     from streambus_broker.quorum.metadata import MetadataQuorum
@@ -151,10 +152,10 @@ def topic_rows(node: Node, quorum: MetadataQuorum, schemas: Registry) -> Iterabl
 
 
 def group_rows(
-    node: Node, quorum: MetadataQuorum, coordinators: CoordinatorService
+    node: Node, quorum: MetadataQuorum, coordinators: CoordinatorService, jobs: Jobs
 ) -> Iterable[ApiHandler]:
     """The APIs of groups, and of the settings of groups and brokers."""
-    groups = GroupsApi(node, coordinators, quorum.propose)
+    groups = GroupsApi(node, coordinators, quorum.propose, jobs)
     settings = partial(alter_settings, node, quorum.propose, DeadLetterAccess(node, quorum, groups))
     return (
         _client(

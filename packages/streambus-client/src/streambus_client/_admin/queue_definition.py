@@ -20,6 +20,7 @@ from streambus_client._arguments import (
 )
 from streambus_client._group.retries import Retry
 from streambus_client.errors import InvalidArgumentError
+from streambus_protocol import NEW_QUEUE_RETRIES
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterator, Mapping
@@ -46,6 +47,8 @@ class QueueDefinition:
     def changes(self, stored: Mapping[str, str], *, is_new: bool) -> dict[str, str | None]:
         """The changes of the group's stored settings. A new queue inherits none of them."""
         wanted = {**DEFAULTS, **({} if is_new else stored), **self.settings}
+        if is_new and NEW_QUEUE_RETRIES.keys().isdisjoint(self.settings):
+            wanted |= format_config(NEW_QUEUE_RETRIES)
         return {key: value for key, value in wanted.items() if stored.get(key) != value}
 
     def start_warnings(self, start: str | None, read: Collection[str]) -> Iterator[str]:

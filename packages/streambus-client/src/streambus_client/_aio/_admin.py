@@ -648,8 +648,8 @@ class AsyncAdmin(AsyncClient):
         Args:
             name: the queue's group.
             topics: the topic or topics that hold the jobs.
-            retry: the attempts (up to 255) and the backoff; ``Retry()`` by default. Brokers see no
-                exceptions, so ``on`` is refused here.
+            retry: the attempts (up to 255) and the backoff. By default, a new queue makes 15
+                attempts in about 17 minutes. Brokers see no exceptions, so ``on`` is refused here.
             dead_letters: the topic for copies of failed records; none by default, or if empty.
             order: ``key`` delivers the records of each key one at a time; ``none`` by default.
                 Changing it ends all locks.

@@ -18,6 +18,8 @@ QUEUE_KIND = "queue"
 """A request of this kind creates a share group with the native defaults."""
 DELIVER_AT_HEADER = "streambus.deliver_at"
 """The record header with the earliest delivery time: milliseconds since 1970, in ASCII digits."""
+NEW_QUEUE_RETRIES = {"attempts_max": 15, "retry_wait_ms": 100, "retry_wait_ms_max": 300_000}
+"""The settings of a new native queue that is given none of them. The waits add up to 1,009 s."""
 ABANDONED = -2
 """The delay of a release that counts like a lost lock: any of its records may be at fault."""
 

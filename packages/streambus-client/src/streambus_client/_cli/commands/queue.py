@@ -40,7 +40,7 @@ def create(
         list[str], typer.Option(metavar="TOPIC", help="The topic that holds the jobs; repeatable.")
     ],
     attempts: Annotated[
-        int | None, typer.Option(metavar="N", help="Attempts for each record. [5]")
+        int | None, typer.Option(metavar="N", help="Attempts for each record. [15]")
     ] = None,
     dead_letters: Annotated[
         str | None, typer.Option(metavar="TOPIC", help="Copy failed records to this topic.")
