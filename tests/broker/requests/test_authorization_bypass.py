@@ -16,6 +16,7 @@ from streambus_client import Admin, Producer
 from streambus_protocol import (
     COORDINATION_PARTITIONS,
     AlterGroupRequest,
+    BindProducerRequest,
     EndTransactionRequest,
     ErrorCode,
     FetchPartition,
@@ -25,6 +26,7 @@ from streambus_protocol import (
     MetadataRequest,
     ProducePartition,
     ProduceRequest,
+    coordination_partition,
     encode_batch,
     kafka,
 )
@@ -204,6 +206,21 @@ def test_a_reader_does_not_end_the_transactions_of_others(tried: Tried) -> None:
                         request = EndTransactionRequest(transaction_id, commit, False, "", "", ())
                         assert client.call(request).error == ErrorCode.NOT_ALLOWED
         assert not is_open()
+
+
+def test_a_binding_does_not_abort_the_transactions_of_others(tried: Tried) -> None:
+    with Producer(tried.address, security=tried.root) as producer, tried.raw() as client:
+        with producer.transaction() as tx:
+            tx.send("mine", b"first")
+        request = BindProducerRequest(tx._core._sequencer.producer_id, "g", "gone")
+        tx._core._default_coordinator = coordination_partition("g")
+        tried.grant("read group:g")
+        assert client.call(request).error == ErrorCode.NOT_ALLOWED
+        tried.grant("read group:g", "write mine")
+        assert client.call(request).error == ErrorCode.NONE
+        with producer.transaction() as tx:
+            tx.send("mine", b"second")
+        assert tx.committed
 
 
 def test_failure_reason_requires_cluster_permission(tried: Tried) -> None:

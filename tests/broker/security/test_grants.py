@@ -30,6 +30,7 @@ from streambus_protocol import (
     AlterUserRequest,
     ApiKey,
     BackupRequest,
+    BindProducerRequest,
     BrokerStatusRequest,
     ClientQuota,
     CommitOffsetsRequest,
@@ -151,6 +152,7 @@ TABLE: dict[ApiKey, tuple[Any, tuple[str, ...]]] = {
     ApiKey.DESCRIBE_QUEUE: (DescribeQueueRequest("g", QUEUED), ("read group:g", "read t")),
     ApiKey.LIST_JOBS: (ListJobsRequest("g", "t", 0, "dead", 0, 1), ("read group:g", "read t")),
     ApiKey.REDRIVE_QUEUE: (RedriveQueueRequest("g", QUEUED, True), ("manage group:g",)),
+    ApiKey.BIND_PRODUCER: (BindProducerRequest(0, "g", "m"), ("read group:g",)),
     ApiKey.END_TRANSACTION: (
         EndTransactionRequest(0, False, False, "g", "m", ()),
         ("read group:g",),
@@ -271,7 +273,7 @@ def test_each_api_is_served_with_its_grant_and_with_no_other(secured: Secured, a
         enough = {"admin"}
     elif api in DESCRIBING:
         enough |= ALSO[wanted[0]]
-    elif api in (ApiKey.COMMIT_OFFSETS, ApiKey.END_TRANSACTION):
+    elif api in (ApiKey.COMMIT_OFFSETS, ApiKey.END_TRANSACTION, ApiKey.BIND_PRODUCER):
         enough.add("read group:*")
     elif api is ApiKey.INIT_PRODUCER_ID:
         enough.add("write t2")

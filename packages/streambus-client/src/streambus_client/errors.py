@@ -376,7 +376,8 @@ class AcknowledgeError(ClientError):
 class TransactionAbortedError(BrokerError):
     """The transaction was aborted, and its records and offsets discarded. Begin a new one.
 
-    It was open for longer than the brokers' ``transaction_timeout_ms``, or an operator ended it.
+    It was open for longer than the brokers' ``transaction_timeout_ms``, its consumer was removed
+    from the group, or an operator ended it.
     """
 
 

@@ -52,6 +52,7 @@ class Feature(Enum):
     CHECKED_ABORTS = 6, "a coordinator checks epoch and partition of a forwarded Kafka abort"
 
     LISTENERS = 7, "named listeners, each with its advertised address"
+    BOUND_PRODUCERS = 7, "the transaction of a removed group member is aborted at once"
     SHORT_SALTS = 7, "SCRAM credentials with a salt of fewer than 8 bytes"
     FAILURE_DOMAINS = 7, "host ids; voters and all replica changes are spread over hosts and racks"
     MEMBER_RESERVATIONS = (

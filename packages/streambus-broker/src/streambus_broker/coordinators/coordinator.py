@@ -620,6 +620,9 @@ class Coordinator:
         self._write(entries)
         if any(entry.key.kind != Kind.GROUP for entry in entries):
             self._sessions_of(name).is_stable = False
+        if any(value is None and key.kind == Kind.MEMBER for key, value in entries):
+            with contextlib.suppress(RefusedError):  # the transactor's next `check` retries
+                self.transactor.abort_orphaned()
 
     def _rebalance_soon(self, name: str, now_s: float) -> None:
         """Rebalance now, or at the end of the pause that follows the last rebalance."""

@@ -45,6 +45,7 @@ class Kind(StrEnum):
     CLASSIC = "k"
     TRANSACTION = "t"
     PRODUCER = "n"
+    BINDING = "b"
     PENDING = "p"
     RECOVERY = "r"
     QUEUE = "q"
@@ -355,6 +356,27 @@ class ProducerValue(NamedTuple):
         )
 
 
+class BindingValue(NamedTuple):
+    """The group member whose removal aborts a producer's transactions: see `txn.bindings`.
+
+    Attributes:
+        group: The member's group.
+        member_id: The member's id.
+        renewed_ms: When the producer last requested the binding.
+        owner: The user or client address whose limit this entry counts against.
+    """
+
+    group: str
+    member_id: str
+    renewed_ms: int
+    owner: str
+
+    @property
+    def weight(self) -> int:
+        """How many entries it counts as; a group's name can have many kilobytes."""
+        return 1 + len(self.group) // 256
+
+
 class OffsetUpdate(NamedTuple):
     """An offset committed by Kafka clients, which assign partitions among themselves."""
 
@@ -393,7 +415,7 @@ class RecoveryValue(NamedTuple):
 
 Value: TypeAlias = (
     GroupValue | MemberValue | ClaimValue | ClassicValue | TransactionValue | ProducerValue
-    | PendingValue | RecoveryValue | QueueValue | PageValue
+    | PendingValue | RecoveryValue | QueueValue | PageValue | BindingValue
 )  # fmt: skip
 _VALUES: dict[str, type[Value]] = {
     Kind.GROUP: GroupValue,
@@ -402,6 +424,7 @@ _VALUES: dict[str, type[Value]] = {
     Kind.CLASSIC: ClassicValue,
     Kind.TRANSACTION: TransactionValue,
     Kind.PRODUCER: ProducerValue,
+    Kind.BINDING: BindingValue,
     Kind.PENDING: PendingValue,
     Kind.RECOVERY: RecoveryValue,
     Kind.QUEUE: QueueValue,

@@ -26,7 +26,7 @@ from streambus_broker.coordinators.entries import (
 from streambus_broker.coordinators.group import offsets as claims
 from streambus_broker.coordinators.group.share import check_kind
 from streambus_broker.coordinators.shard import Group
-from streambus_broker.coordinators.txn import reservation, transactional_ids
+from streambus_broker.coordinators.txn import bindings, reservation, transactional_ids
 from streambus_broker.coordinators.txn import state as transactions
 from streambus_broker.coordinators.txn.late_requests import RequestOrder
 from streambus_broker.coordinators.txn.limits import enforce_limits, owner_of
@@ -50,7 +50,12 @@ if TYPE_CHECKING:
     from streambus_broker.coordinators.txn.markers import MarkerSender
     from streambus_broker.partitions.interfaces import AddToTransaction
     from streambus_broker.partitions.node import Node
-    from streambus_protocol import EndTransactionRequest, OpenTransaction, TransactionMarker
+    from streambus_protocol import (
+        BindProducerRequest,
+        EndTransactionRequest,
+        OpenTransaction,
+        TransactionMarker,
+    )
 
 _MARKER_TIMEOUT_S = 10.0
 _POLL_S = 0.002
@@ -137,6 +142,18 @@ class TransactionCoordinator:
             detail = f"{user} lacks the grant `write` for this transactional ID or its topics"
             raise RefusedError(ErrorCode.NOT_ALLOWED, detail)
 
+    def bind(self, request: BindProducerRequest, owner: str) -> None:
+        """Bind a producer to a group member.
+
+        Raises:
+            RefusedError: The cluster's level is too low, or the binding is invalid or not stored.
+        """
+        if self._node.state.cluster.level < (needed := Feature.BOUND_PRODUCERS.level):
+            detail = f"binding a producer requires cluster level {needed}: finalize the upgrade"
+            raise RefusedError(ErrorCode.UNSUPPORTED_VERSION, detail)
+        limit, now_ms = self._node.config.transaction_outcomes_max, self._node.local_time_ms()
+        self._coordinator.store([bindings.bind(self.known, request, owner, limit, now_ms)])
+
     def add_to_transaction(self, requested: Sequence[Enlistment]) -> list[PartitionAnswer]:
         """Add partitions to transactions; the results are valid once the state is committed."""
         by_transaction: dict[tuple[int, int], list[Enlistment]] = {}
@@ -147,15 +164,18 @@ class TransactionCoordinator:
         for (transaction_id, epoch), batch in by_transaction.items():
             partitions = [Participant(*each[2:5]) for each in batch]
             first = batch[0]
+            owner = owner_of(first.user, first.client)
             try:
                 self.authorise(first.user, transaction_id)
                 if first.reused:
                     transactional_ids.check_added(self.known, transaction_id, epoch, partitions)
+                else:
+                    bindings.check_member(self._coordinator.shard, transaction_id, owner)
                 entries = transactions.add_to_transaction(
                     self.known, transaction_id, epoch, partitions, first.client, now_ms,
                     reused=first.reused,
                 )  # fmt: skip
-                self._store(entries, owner_of(first.user, first.client))
+                self._store(entries, owner)
             except RefusedError as error:
                 responses[transaction_id, epoch] = PartitionAnswer(error.code, error.detail)
             else:
@@ -239,6 +259,21 @@ class TransactionCoordinator:
             raise RefusedError(ErrorCode.TRANSACTION_ENDED, detail)
         now_ms = self._node.local_time_ms()
         self._store(transactions.abort(self.known, transaction_id, now_ms))
+
+    def abort_orphaned(self) -> None:
+        """Abort the open transactions of members that were removed from their groups.
+
+        Raises:
+            RefusedError: A decision could not be stored; the next `check` retries.
+        """
+        if not self.known.bindings:
+            return
+        for each, binding in bindings.orphaned(self._coordinator.shard, self.incomplete_ids()):
+            self.abort(each)
+            self._node.cluster_logger.info(
+                "transaction", "aborted the transaction of a removed member",
+                transaction=each, group=binding.group, member=binding.member_id,
+            )  # fmt: skip
 
     def abort_truncated(self, ends: Mapping[int, int]) -> None:
         """Abort the transactions that may have lost records to a log truncation.
@@ -461,7 +496,7 @@ class TransactionCoordinator:
     # --- time ----------------------------------------------------------------------------------
 
     def check(self) -> None:
-        """Abort timed-out transactions, and send outstanding markers.
+        """Abort orphaned and timed-out transactions, and send outstanding markers.
 
         Raises:
             RefusedError: A decision could not be stored; the next call retries.
@@ -472,6 +507,7 @@ class TransactionCoordinator:
         if not self.known.incomplete:
             self._expires_s.clear()
             return
+        self.abort_orphaned()
         expires_s = {}
         for transaction_id in self.known.incomplete:
             if self.known.by_id[transaction_id].state is State.OPEN:
@@ -509,14 +545,15 @@ class TransactionCoordinator:
             self._timer.cancel()
 
     def expire(self) -> None:
-        """Drop transactions that ended long ago.
+        """Drop transactions that ended long ago, and unused bindings.
 
         Raises:
             RefusedError: The deletions could not be stored.
         """
         self.transaction_requests.expire(self._node.session_clock.now_s())
         self.offset_requests.expire(self._node.session_clock.now_s())
-        entries = transactions.expire(self.known, self._node.local_time_ms())
+        now_ms = self._node.local_time_ms()
+        entries = transactions.expire(self.known, now_ms) + bindings.expire(self.known, now_ms)
         for start in range(0, len(entries), _EXPIRY_BATCH_MAX):
             self._coordinator.store(entries[start : start + _EXPIRY_BATCH_MAX])
 

@@ -188,6 +188,7 @@ def transaction_rows(node: Node, coordinators: CoordinatorService) -> Iterable[A
     markers = _as_handler(coordinators.markers.serve)
     check = _as_handler(partial(resolve_outcomes, coordinators))
     return (
+        _client(ApiKey.BIND_PRODUCER, api.bind, _READ, access.group, _UNAUDITED),
         _client(ApiKey.END_TRANSACTION, api.end, _READ, access.read_group, _UNAUDITED),
         _client(
             ApiKey.DESCRIBE_TRANSACTIONS, api.describe, _DESCRIBE, access.cluster, _UNAUDITED,

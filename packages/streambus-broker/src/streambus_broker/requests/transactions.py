@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from streambus_broker.coordinators.group.names import check_name
 from streambus_broker.coordinators.txn.limits import owner_of
 from streambus_broker.errors import RefusedError
 from streambus_broker.requests.groups import authorize_commit
@@ -15,6 +16,8 @@ from streambus_broker.security.principal import user_of
 from streambus_protocol import (
     AbortTransactionRequest,
     AbortTransactionResponse,
+    BindProducerRequest,
+    BindProducerResponse,
     DescribeTransactionsRequest,
     DescribeTransactionsResponse,
     EndTransactionRequest,
@@ -41,6 +44,20 @@ class TransactionsApi:
     def __init__(self, node: Node, coordinators: CoordinatorService) -> None:
         self._node = node
         self._coordinators = coordinators
+
+    async def bind(self, call: Call, request: BindProducerRequest) -> BindProducerResponse:
+        """Handle BIND_PRODUCER: tie the caller's transactions to a member's session."""
+        check_name(request.group, self._node.state.cluster.level)
+        coordinator = await self._coordinators.wait_loaded(coordination_partition(request.group))
+        user, address = user_of(call.connection.principal), call.connection.address
+        try:
+            coordinator.transactor.authorise(user, request.producer_id, address)
+        except RefusedError:
+            call.audit_denial(f"producer {request.producer_id}")
+            raise
+        coordinator.transactor.bind(request, owner_of(user, address))
+        await coordinator.committed()
+        return BindProducerResponse(0, None)
 
     async def end(self, call: Call, request: EndTransactionRequest) -> EndTransactionResponse:
         """Handle END_TRANSACTION: commit or abort a producer's transaction."""

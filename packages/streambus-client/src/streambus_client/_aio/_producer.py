@@ -362,7 +362,8 @@ class AsyncProducer(AsyncProducerShell):
             consumer: a member of a group. The records that it delivers within the block are
                 committed with the transaction, and delivered again if the transaction is aborted.
                 This gives exactly-once processing. Errors that reprocessing can fix are
-                suppressed: the next block gets the same records.
+                suppressed: the next block gets the same records. If the consumer dies or its
+                session expires, the brokers abort the transaction at once.
             records: the consumer's records to commit, if they were read before the block. By
                 default, a transaction inside a loop over the result of ``poll`` commits the records
                 iterated so far. Any other transaction commits all records of the last poll. A

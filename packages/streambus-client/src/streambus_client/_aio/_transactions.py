@@ -129,6 +129,7 @@ class AsyncTransactionClient(AsyncProducerShell):
             ClientError: the commit failed, or its outcome is unknown.
         """
         with self._lock:
+            self.transactions.follow_member()
             deadline = self.transactions.deadline()
         await self._flush(None)
         consumed = NO_OFFSETS
@@ -228,7 +229,7 @@ class AsyncTransaction:
             await client.take_turn(self._ticket)
             with client._lock:
                 self._is_active = True
-                self._core.begin("" if group is None else group.options.group)
+                self._core.begin(None if group is None else group.membership)
             if consumer is not None and group is not None:
                 with consumer._lock:
                     self._consumption = self._consume(group)

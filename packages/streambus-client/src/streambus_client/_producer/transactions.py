@@ -11,6 +11,8 @@ Rules:
     4. Consumer group offsets are committed with the transaction, by one broker that coordinates
        both the group and the transaction. While a transaction is open, its consumer's offsets are
        committed only through that transaction.
+    5. A consumer's transaction is bound to its group member before the first batch is sent, so that
+       the coordinator can abort it if the member dies: see `transaction_ids`.
 """
 
 from __future__ import annotations
@@ -27,8 +29,8 @@ from streambus_client._network.operations import (
     request_leader,
 )
 from streambus_client._options import unmocked
-from streambus_client._producer.core import new_sequencer
 from streambus_client._producer.idempotence import Sequencer
+from streambus_client._producer.transaction_ids import GroupMember, TransactionIds
 from streambus_client._producer.turns import Turns
 from streambus_client._types import TopicPartition
 from streambus_client.errors import (
@@ -44,15 +46,14 @@ from streambus_protocol import (
     ACKS_ALL,
     COORDINATION_PARTITIONS,
     COORDINATION_TOPIC,
-    TRANSACTIONS_PER_PRODUCER,
     BatchFlags,
     EndTransactionRequest,
     ErrorCode,
     coordination_partition,
-    transaction_id,
 )
 
 if TYPE_CHECKING:
+    from streambus_client._consumer.membership import Membership
     from streambus_client._options import ProducerOptions
     from streambus_client._producer.core import ProducerCore
     from streambus_protocol import ClaimOffset
@@ -71,6 +72,8 @@ IDLE_S = 1.0
 The coordinator may have opened that transaction in advance, and after a failover the new
 coordinator lets it time out.
 """
+_MEMBERS_MAX = 1000
+"""How many members' producer ids are kept for reuse."""
 _TRANSACTIONAL = int(BatchFlags.TRANSACTIONAL)
 
 
@@ -128,41 +131,62 @@ class TransactionCore:
         self._delivery_timeout_s = delivery_timeout_s
         self._default_coordinator = session.options.random.randrange(COORDINATION_PARTITIONS)
         self._coordinator = self._default_coordinator
-        self._producer_id: int | None = None
-        self._count = 0
+        self._membership: Membership | None = None
+        self._ids = TransactionIds(session, None)
+        self._other_ids: dict[GroupMember | None, TransactionIds] = {}  # least recently used first
         self._began = (0.0, 0)
-        self._ended_s = 0.0
         self._commit_sent = False
         self._sequencer: Sequencer | None = None
         core.new_sequencer = self._new_sequencer
 
-    def begin(self, group: str) -> None:
+    def begin(self, membership: Membership | None) -> None:
         """Begin the transaction that has the turn.
 
         Args:
-            group: the consumer group whose offsets the transaction commits; empty for none.
+            membership: that of the consumer whose offsets the transaction commits, if any.
         """
         self.is_open, self._commit_sent = True, False
+        self._membership, group = membership, membership.group if membership else ""
         self._coordinator = coordination_partition(group) if group else self._default_coordinator
         self._began = self._now()
-        if self._has_id() and self._began[0] - self._ended_s > IDLE_S:
-            self._count += 1
+        self._select_ids()
+        if self._began[0] - self._ids.ended_s > IDLE_S:
+            self._ids.skip()
         self._sequencer = self._core.sender.sequencer = None
         where = TopicPartition(COORDINATION_TOPIC, self._coordinator)
-        if self._has_id() and self._session.cluster.leader(where) is not None:
+        is_joining = membership is not None and self._ids.member is None
+        if (
+            self._ids.is_ready
+            and not is_joining
+            and self._session.cluster.leader(where) is not None
+        ):
             self._allocate_id()  # needs no request
 
     def set_codec(self, codec: int) -> None:
         """Choose the compression of the batches that are not encoded yet."""
         self._core.options = replace(self._core.options, codec=codec)
 
-    def _has_id(self) -> bool:
-        return self._producer_id is not None and self._count < TRANSACTIONS_PER_PRODUCER
+    def follow_member(self) -> None:
+        """Give up an unused transaction id, if the consumer has rejoined its group since."""
+        if not self.has_written and self._member() != self._ids.member:
+            self._sequencer = self._core.sender.sequencer = None
+
+    def _member(self) -> GroupMember | None:
+        known = self._membership
+        return GroupMember(known.group, known.member_id) if known and known.joined else None
+
+    def _select_ids(self) -> TransactionIds:
+        """Switch to the ids of the consumer's current member."""
+        if (member := self._member()) != self._ids.member:
+            others = self._other_ids
+            others[self._ids.member] = self._ids
+            self._ids = others.pop(member, TransactionIds(self._session, member))
+            if len(others) > _MEMBERS_MAX:
+                del others[next(iter(others))]
+        return self._ids
 
     def _allocate_id(self) -> Sequencer:
-        assert self._producer_id is not None
-        number = transaction_id(self._producer_id, self._count, self._coordinator)
-        self._count += 1
+        number = self._ids.take(self._coordinator)
         self._sequencer = self._core.sender.sequencer = Sequencer(number, flags=_TRANSACTIONAL)
         return self._sequencer
 
@@ -176,15 +200,20 @@ class TransactionCore:
         Raises:
             ClientError: no broker has assigned an id, or the coordinator is not known.
         """
-        if self._sequencer is None:
+        while self._sequencer is None:
             yield from self._prepare_id(deadline, attempt_s_min)
-        return self._sequencer or self._allocate_id()
+            if self._lacks_id() and self._select_ids().is_ready:
+                return self._allocate_id()
+        return self._sequencer
+
+    def _lacks_id(self) -> bool:
+        return self._sequencer is None
 
     def _prepare_id(self, deadline: float, attempt_s_min: float) -> Operation[None]:
-        if not self._has_id():
-            known = yield from new_sequencer(self._session, deadline, attempt_s_min)
-            if not self._has_id():
-                self._producer_id, self._count = known.producer_id, 0
+        bind_deadline = min(
+            self._session.clock() + self._delivery_timeout_s, self._core.accumulator.next_expiry()
+        )
+        yield from self._select_ids().prepare(deadline, bind_deadline, attempt_s_min)
         # This lookup creates the coordination log, without which brokers reject the records.
         where = TopicPartition(COORDINATION_TOPIC, self._coordinator)
         until = max(deadline, self._session.clock() + attempt_s_min)
@@ -254,7 +283,7 @@ class TransactionCore:
     def reset(self) -> None:
         """Reset the state after the transaction, whatever its outcome."""
         if self.has_written:
-            self._ended_s = self._session.clock()
+            self._ids.ended_s = self._session.clock()
         self._core.pop_unobserved()
         self.is_open = False  # last, so that an interrupted reset is repeated
 

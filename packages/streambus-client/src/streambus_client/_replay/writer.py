@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 from streambus_client._consumer.membership import URGENT_INTERVAL_MS, Membership, claim_offset
 from streambus_client._group.requests import commit, leave, request_coordinator
 from streambus_client._network.operations import RetryDeadline, request_leader
-from streambus_client._producer.core import new_sequencer
+from streambus_client._producer.transaction_ids import GroupMember, TransactionIds
 from streambus_client._producer.transactions import ABORT_TIMEOUT_S
 from streambus_client.errors import (
     ClientError,
@@ -24,7 +24,6 @@ from streambus_client.errors import (
 )
 from streambus_protocol import (
     ACKS_ALL,
-    TRANSACTIONS_PER_PRODUCER,
     BatchFlags,
     EndTransactionRequest,
     ErrorCode,
@@ -34,7 +33,6 @@ from streambus_protocol import (
     coordination_partition,
     encode_batch,
     flatten_headers,
-    transaction_id,
 )
 
 if TYPE_CHECKING:
@@ -79,8 +77,7 @@ class ReplayWriter:
         )
         self._membership.topics = (topic,)
         self._heartbeat_s = -math.inf
-        self._producer_id = -1
-        self._transaction_count = TRANSACTIONS_PER_PRODUCER  # the first one requests a producer id
+        self._ids = TransactionIds(session, None)
         self._open_id: int | None = None
 
     def deadline(self) -> float:
@@ -141,13 +138,11 @@ class ReplayWriter:
         self, records: Mapping[TopicPartition, Sequence[Content]], claim: Claim, done: Committable
     ) -> Operation[None]:
         """Write records and commit the progress ``done``; call `abort` after a failure."""
-        if self._transaction_count >= TRANSACTIONS_PER_PRODUCER:
-            sequencer = yield from new_sequencer(self._session, self.deadline())
-            self._producer_id, self._transaction_count = sequencer.producer_id, 0
-        self._open_id = number = transaction_id(
-            self._producer_id, self._transaction_count, coordination_partition(self._group)
-        )
-        self._transaction_count += 1
+        member = GroupMember(self._group, self._membership.member_id)
+        if member != self._ids.member:
+            self._ids = TransactionIds(self._session, member)
+        yield from self._ids.prepare(self.deadline(), self.deadline())
+        self._open_id = number = self._ids.take(coordination_partition(self._group))
         for where, contents in records.items():
             yield from self.keep_alive()
             yield from self._produce(where, contents, number)

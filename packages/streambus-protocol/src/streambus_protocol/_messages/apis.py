@@ -66,6 +66,7 @@ class ApiKey(IntEnum):
     END_TRANSACTION = 40
     DESCRIBE_TRANSACTIONS = 41
     ABORT_TRANSACTION = 42
+    BIND_PRODUCER = 43
     IMPORT = 50
     BACKUP = 51
     RESTORE = 52
@@ -210,6 +211,7 @@ APIS: dict[int, Api] = {
         Api(
             ApiKey.ABORT_TRANSACTION, 0, 1, tm.AbortTransactionRequest, tm.AbortTransactionResponse
         ),
+        Api(ApiKey.BIND_PRODUCER, 0, 0, tm.BindProducerRequest, tm.BindProducerResponse),
         Api(ApiKey.IMPORT, 0, 2, om.ImportRequest, om.ImportResponse),
         Api(ApiKey.BACKUP, 0, 2, bm.BackupRequest, bm.BackupResponse),
         Api(ApiKey.RESTORE, 0, 0, bm.RestoreRequest, bm.RestoreResponse),

@@ -63,6 +63,25 @@ class EndTransactionResponse(NamedTuple):
     detail: str | None
 
 
+class BindProducerRequest(NamedTuple):
+    """Have a group's coordinator abort a producer's transactions once a member is removed.
+
+    The binding applies only to the sender's own transactions, and cannot move to another member.
+    It expires after an hour, unless the request is repeated.
+    """
+
+    producer_id: Int64
+    group: str
+    member_id: str
+
+
+class BindProducerResponse(NamedTuple):
+    """The result of the binding."""
+
+    error: UInt16
+    detail: str | None
+
+
 class DescribeTransactionsRequest(NamedTuple):
     """Describe the given transactions, or, given None, all that the broker coordinates."""
 

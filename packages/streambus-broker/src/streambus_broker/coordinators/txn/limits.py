@@ -39,6 +39,17 @@ def owner_of(user: str, address: str) -> str:
     return f"user {user}" if user else f"client {address}"
 
 
+def user_of_owner(owner: str) -> str:
+    """The user in a result of `owner_of`; empty for an address."""
+    kind, _, name = owner.partition(" ")
+    return name if kind == "user" else ""
+
+
+def has_room(usage: Usage, owner: str, limit: int) -> bool:
+    """Whether an owner may add an entry."""
+    return usage.count_for(owner) < 2 * limit - usage.total
+
+
 def enforce_limits(
     transactions: Transactions, entries: Iterable[Entry], owner: str, limit: int
 ) -> list[Entry]:
@@ -81,7 +92,7 @@ def _check_transaction(
 
 
 def _check(usage: Usage, owner: str, limit: int, kind: str, remedy: str) -> None:
-    count = usage.count_for(owner)
-    if count >= 2 * limit - usage.total:
+    if not has_room(usage, owner, limit):
+        count = usage.count_for(owner)
         detail = f"{owner} has reached its limit of {count} {kind} at this coordinator: {remedy}"
         raise RefusedError(ErrorCode.TOO_BUSY, detail)

@@ -22,6 +22,7 @@ import math
 from typing import TYPE_CHECKING
 
 from streambus_broker.coordinators.entries import (
+    BindingValue,
     Entry,
     Key,
     Kind,
@@ -32,6 +33,7 @@ from streambus_broker.coordinators.entries import (
     RecoveryValue,
     State,
     TransactionValue,
+    Value,
 )
 from streambus_broker.errors import RefusedError
 from streambus_protocol import ErrorCode, transaction_producer
@@ -58,7 +60,9 @@ HANGING_S = 5.0
 """After this long without a write, an open transaction is suspected to hang; see `hanging`."""
 FENCING_EPOCH = 2**15 - 1
 """No producer gets this epoch: it is reserved for fencing all earlier epochs."""
-TRANSACTION_KINDS = frozenset({Kind.TRANSACTION, Kind.PRODUCER, Kind.PENDING, Kind.RECOVERY})
+TRANSACTION_KINDS = frozenset(
+    {Kind.TRANSACTION, Kind.PRODUCER, Kind.BINDING, Kind.PENDING, Kind.RECOVERY}
+)
 """The kinds of entries that belong to transactions."""
 
 
@@ -90,16 +94,20 @@ class Transactions:
         incomplete: Transactions that are open or have markers outstanding.
         producers: Kafka's transactional producers, by transactional ID.
         names: The transactional ID of each current producer id.
+        bindings: The group member of each bound producer, by the key of its entry.
         pending: Offsets that wait for the end of a transaction, by group and transaction.
         recovery: The truncations after which transactions and offsets were corrected.
         outcome_usage: Counts the entries of ``by_id``.
         open_usage: Counts the entries of ``incomplete``.
         name_usage: Counts the entries of ``producers``.
+        binding_usage: Counts the entries of ``bindings``.
     """
 
     __slots__ = (
         "_latest",
         "_reserved",
+        "binding_usage",
+        "bindings",
         "by_id",
         "incomplete",
         "name_usage",
@@ -118,6 +126,8 @@ class Transactions:
         self.names: dict[int, str] = {}
         self.pending: dict[tuple[str, int], PendingValue] = {}
         self.outcome_usage, self.open_usage, self.name_usage = Usage(), Usage(), Usage()
+        self.bindings: dict[Key, BindingValue] = {}
+        self.binding_usage = Usage()
         self.recovery = RecoveryValue()
         self._latest: dict[int, int] = {}
         self._reserved: dict[int, int] = {}
@@ -127,6 +137,8 @@ class Transactions:
         (kind, name, part), value = entry
         if isinstance(value, RecoveryValue):
             self.recovery = value
+        elif kind == Kind.BINDING:
+            self._apply_binding(entry)
         elif kind == Kind.PRODUCER:
             before = self.producers.pop(name, None)
             if before is not None:
@@ -144,6 +156,14 @@ class Transactions:
             self._count(part, -1)
             self._apply(part, value if isinstance(value, TransactionValue) else None)
             self._count(part, 1)
+
+    def _apply_binding(self, entry: Entry) -> None:
+        key, value = entry
+        if before := self.bindings.pop(key, None):
+            self.binding_usage.add(before.owner, -before.weight)
+        if isinstance(value, BindingValue):
+            self.bindings[key] = value
+            self.binding_usage.add(value.owner, value.weight)
 
     def _count(self, transaction_id: int, count: int) -> None:
         if (value := self.by_id.get(transaction_id)) is not None:
@@ -169,10 +189,12 @@ class Transactions:
         else:
             self.incomplete.pop(transaction_id, None)
 
-    def value_of(self, key: Key) -> TransactionValue | ProducerValue | PendingValue | RecoveryValue:
+    def value_of(self, key: Key) -> Value:
         """The value stored under a key."""
         if key.kind == Kind.RECOVERY:
             return self.recovery
+        if key.kind == Kind.BINDING:
+            return self.bindings[key]
         if not isinstance(key.part, int):
             return self.producers[key.group]
         if key.kind == Kind.PENDING:
