@@ -122,25 +122,6 @@ def test_invalid_http_is_logged_as_json(tmp_path: Path) -> None:
     assert all(line["timestamp"].endswith("Z") and "timestamp_ms" not in line for line in lines)
 
 
-@pytest.mark.parametrize("kind", ["silent", "half a request", "unread answers"])
-def test_stalled_clients_do_not_block_others(serving: EmbeddedBroker, kind: str) -> None:
-    assert serving.http_address is not None
-    host, _, port = serving.http_address.rpartition(":")
-    sent = {
-        "silent": b"",
-        "half a request": b"POST /subjects/a HTTP/1.1\r\nHost: a\r\nContent-Length: 9\r\n\r\n{",
-        "unread answers": b"GET /console/static/uPlot.iife.min.js HTTP/1.1\r\nHost: a\r\n\r\n"
-        * 100,
-    }[kind]
-    with contextlib.ExitStack() as stack:
-        for _ in range(120):
-            client = stack.enter_context(socket.socket())
-            client.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
-            client.connect((host, int(port)))
-            client.sendall(sent)
-        assert [get(serving, "/health/live")[0] for _ in range(5)] == [200] * 5
-
-
 def asked(broker: EmbeddedBroker, method: str, path: str, **headers: str) -> int:
     """The status that a browser gets for a page of another site."""
     connection = HTTPConnection(str(broker.http_address), timeout=30)

@@ -146,6 +146,11 @@ def test_a_malformed_request_is_refused_after_the_one_before(client: Client, sen
     assert client.reader.read() == b""
 
 
+def test_thousands_of_tiny_headers_are_refused(client: Client) -> None:
+    client.send(LIVE + b"a:\r\n" * 3000 + b"\r\n")
+    assert client.answer()[0] == 400
+
+
 def test_a_refusal_quotes_no_password(client: Client) -> None:
     client.send(b"GET http://bob:secret@localhost:99999/ HTTP/1.1\r\nHost: localhost\r\n\r\n")
     status, body = client.answer()  # the log has the same text

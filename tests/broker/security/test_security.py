@@ -19,7 +19,6 @@ import pytest
 from streambus_broker import BrokerConfig
 from streambus_broker.embedded import EmbeddedBroker
 from streambus_broker.errors import ConfigError
-from streambus_broker.http.https import HANDSHAKES_MAX
 from streambus_broker.network.connection import Connection as BrokerConnection
 from streambus_broker.requests.authorizer import Callers
 from streambus_broker.security.credentials import Credentials, CredentialsError
@@ -396,14 +395,18 @@ def test_clients_without_a_handshake_are_evicted_for_others(
     certificates: Certificates, alice: Security, tmp_path: Path
 ) -> None:
     config = config_for(
-        tmp_path, security=certificates.broker(1), http="127.0.0.1:0", handshake_timeout_ms=600_000
+        tmp_path,
+        security=certificates.broker(1),
+        http="127.0.0.1:0",
+        handshake_timeout_ms=600_000,
+        http_connections_max=16,
     )
     untrusted = ssl.create_default_context(cafile=str(alice.authority))
     with EmbeddedBroker(config) as broker, ExitStack() as held:
         host, _, port = str(broker.http_address).rpartition(":")
         silent = [
             held.enter_context(socket.create_connection((host, int(port)), 60))
-            for _ in range(HANDSHAKES_MAX + 10)
+            for _ in range(16 + 10)
         ]
         for each in silent[:10]:
             assert each.recv(1) == b"", "the oldest are dropped"

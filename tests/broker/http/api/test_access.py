@@ -121,7 +121,7 @@ def test_a_revoked_grant_ends_idle_and_lagging_streams_at_a_resumable_id(admin, 
         offsets.append(lagging.records(1)[0]["offset"])
         admin.alter_grants(name, remove=[f"read {name}"])
         assert idle.problem()["error"] == "NOT_ALLOWED"
-        while "event" not in (fields := lagging.block()):
+        while (fields := lagging.block()).get("event") != "problem":
             if "data" in fields:
                 offsets.append(json.loads(fields["data"])["offset"])
         assert json.loads(fields["data"])["error"] == "NOT_ALLOWED"

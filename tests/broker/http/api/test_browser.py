@@ -1,6 +1,7 @@
 """``EventSource`` and ``fetch`` in a real Chromium, from a page of another origin."""
 
 import ssl
+from contextlib import contextmanager
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from threading import Thread
 
@@ -14,6 +15,9 @@ from tests.broker.http.api.conftest import API, WAIT_S, Client, serving, values
 from tests.broker.http.api.test_access import logins_limited
 from tests.broker.http.api.test_app import guide
 from tests.broker.secured import Certificates
+from tests.support.nginx import NGINX, nginx
+from tests.support.ports import free_ports
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.skipif(not CHROMIUM, reason="no Chromium here: apt-get install chromium")
 FOLLOW = """url => {
@@ -21,6 +25,11 @@ FOLLOW = """url => {
     window.events = new EventSource(url + "/events", {withCredentials: true});
     events.onmessage = event => seen.push(JSON.parse(event.data).value);
     events.addEventListener("problem", event => problems.push(JSON.parse(event.data).error));
+}"""
+CAPTURE = """() => {
+    window.seen = []; window.problems = [];
+    console.log = value => seen.push(value);
+    console.warn = error => problems.push(error);
 }"""
 POST = """([url, mode]) => fetch(url + "/records", {
     method: "POST", mode, credentials: "include",
@@ -74,6 +83,53 @@ def test_the_guides_script_logs_records(page, origin):
         with page.expect_console_message(lambda each: each.type == "log") as logged:
             api.write("orders", {"value": {"json": {"total": 42}}})
         assert logged.value.args[0].json_value() == {"total": 42}
+
+
+@pytest.mark.skipif(not NGINX, reason="no nginx here: apt-get install nginx-light")
+def test_the_guides_script_resumes_behind_the_guides_nginx(page, tmp_path):
+    port, *ports = free_ports(3)
+    listen, http = (f"127.0.0.1:{each}" for each in ports)
+    proxy, written = f"localhost:{port}", []
+    settings = {"data_dir": str(tmp_path / "data"), "listen": listen, "retention_check_ms": 100}
+
+    def write():
+        with Producer(listen) as producer:
+            for partition in (0, 1, 2) * 2:
+                written.append(len(written))
+                producer.send("orders", b"%d" % written[-1], partition=partition)
+
+    @contextmanager
+    def outage():
+        """Stop the broker until the page has seen a 502, then run it where the page cannot read."""
+        with page.expect_response(lambda each: each.status == 502):
+            broker.stop()
+        with EmbeddedBroker(**API | settings) as hidden:
+            yield Client(hidden.http_address)
+        broker.start()
+
+    with EmbeddedBroker(**settings, http=http, http_api=True) as broker:
+        with Admin(listen) as admin:
+            admin.create_topic("orders", partitions=3)
+        config = guide("nginx", broker).replace("listen 8080", f"listen 127.0.0.1:{port}")
+        with nginx(tmp_path, config.replace("app.example.com", "localhost"), port):
+            page.goto(f"http://{proxy}/")
+            page.evaluate(CAPTURE)
+            page.add_script_tag(content=guide("js", broker).replace(http, proxy))
+            page.wait_for_function("url.searchParams.has('cursor')")
+            for _ in range(2):  # the first restart comes before any record
+                with outage():
+                    write()
+                write()
+                page.wait_for_function(f"seen.length >= {len(written)}")
+            expected = sorted(written, key=lambda n: n % 3)
+
+            with outage() as api, Admin(listen) as admin:
+                write()
+                admin.alter_topic("orders", config={"retention_ms": 1})
+                wait_until(lambda: api.get("orders")[1].get("records") == [])
+            page.wait_for_function("problems.includes('OFFSET_OUT_OF_RANGE')")
+            assert page.evaluate("events.readyState === EventSource.CLOSED")
+            assert sorted(page.evaluate("seen"), key=lambda n: n % 3) == expected
 
 
 def test_event_source_resumes_after_restarts_and_refusals(page, origin):

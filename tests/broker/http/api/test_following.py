@@ -28,6 +28,21 @@ def test_a_stream_resumes_after_any_event(api, new_topic):
     assert api.read(topic, cursor=events.last_id) == []
 
 
+@pytest.mark.parametrize(("query", "data"), [({}, None), ({"status": "events"}, "{}")])
+def test_a_keepalive_cannot_be_taken_for_a_record(api, new_topic, query, data):
+    with api.follow(new_topic(), **query) as events:
+        fields = events.block()
+    assert (fields["event"], fields.get("data")) == ("keepalive", data)
+
+
+@pytest.mark.parametrize("query", [{"offset": 9}, {"partition": 9}, {"cursor": "?"}, {"typo": 1}])
+def test_a_page_can_ask_for_permanent_errors_as_events(api, new_topic, query):
+    topic = new_topic()
+    _, problem = api.call("GET", topic, "events", query, None, {"Accept": "text/event-stream"})
+    with api.follow(topic, status="events", **query) as events:
+        assert events.problem() == problem | {"retriable": False}
+
+
 def test_a_stream_includes_new_partitions_and_ends_with_its_topic(api, admin, new_topic):
     topic = new_topic()
     with api.follow(topic) as events, api.follow(topic, partition=0) as single:
@@ -58,6 +73,7 @@ def test_streams_are_limited_and_leave_room_for_other_requests():
         assert api.metric('streambus_http_api_records_total{direction="in"}') == 1
         assert api.metric('streambus_http_api_records_total{direction="out"}') == 110
         assert api.metric('streambus_http_api_responses_total{status="429"}') == 1
+        assert api.metric('streambus_http_refusals_total{status="429"}') == 2
 
 
 def fill(broker, **options):

@@ -177,6 +177,20 @@ class BrokerConfig(ConfigAliases):
         "HOST:PORT for health and metrics, or 'off'; port 0 picks a free port",
         check=check_optional_address,
     )
+    http_connections_max: int = setting(
+        1024,
+        "maximum connections to the HTTP port, besides event streams; half of them may have a "
+        "request in progress, and further requests get status 503",
+        minimum=16,
+        maximum=100_000,
+    )
+    http_idle_timeout_ms: int = setting(
+        75 * SECOND_MS,
+        "time in ms for which an HTTP connection stays open after a response; keep it above the "
+        "idle timeout of a proxy or load balancer",
+        minimum=100,
+        maximum=24 * HOUR_MS,
+    )
     http_api: bool = setting(
         False, "serve the API that writes, reads and follows records, under /v1 on the HTTP port"
     )

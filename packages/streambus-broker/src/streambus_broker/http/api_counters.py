@@ -10,6 +10,7 @@ class ApiCounters:
 
     Attributes:
         responses: Responses, by HTTP status.
+        refusals: Temporary refusals on any path of the port, by HTTP status.
         records_in: Records written.
         records_out: Records sent to readers.
         streams: Open event streams.
@@ -18,4 +19,5 @@ class ApiCounters:
 
     def __init__(self) -> None:
         self.responses: Counter[str] = Counter()
+        self.refusals = {"429": 0, "503": 0}
         self.records_in = self.records_out = self.streams = self.pending_writes = 0

@@ -9,9 +9,10 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+from functools import partial
 from importlib import import_module
 from ipaddress import ip_address
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
 import anyio
 import uvicorn
@@ -25,9 +26,10 @@ from streambus_broker.http.auth import make_auth_protocol
 from streambus_broker.http.console_mount import console_routes
 from streambus_broker.http.cross_site import HostCheck
 from streambus_broker.http.health import health_routes
-from streambus_broker.http.https import HttpsPort
 from streambus_broker.http.memory import MemoryMiddleware
 from streambus_broker.http.metrics.broker import metrics_routes
+from streambus_broker.http.overload import PortLimits
+from streambus_broker.http.port import HttpPort
 from streambus_broker.http.protocol import HttpProtocol
 from streambus_broker.http.schemas import SchemaRegistryMiddleware
 from streambus_broker.http.view import allows_anonymous
@@ -46,8 +48,6 @@ if TYPE_CHECKING:
 
 
 _TICK_S = 1.0
-_CONNECTIONS_MAX = 100
-"""The limit on connections, to which the limit on the API's event streams is added."""
 _API_IS_OFF = {
     "error": "UNSUPPORTED_API",
     "message": "the HTTP API is off; start the broker with http_api = true (--http-api)",
@@ -55,7 +55,7 @@ _API_IS_OFF = {
 
 
 class _Server(uvicorn.Server):
-    """A uvicorn server that lets the broker handle signals and accept TLS connections.
+    """A uvicorn server that lets the broker handle signals and accept connections.
 
     Attributes:
         stopping: Set together with ``should_exit``, so that the server need not poll that flag.
@@ -70,12 +70,13 @@ class _Server(uvicorn.Server):
         while not await self.on_tick(0):
             await wait_and_clear(self.stopping, _TICK_S)
 
-    def make_protocol(self) -> asyncio.Protocol:
+    def make_protocol(self, limits: PortLimits) -> asyncio.Protocol:
         """Create the protocol for a new connection."""
         protocol_class: Any = self.config.http_protocol_class
-        protocol: asyncio.Protocol = protocol_class(
+        protocol: HttpProtocol = protocol_class(
             config=self.config, server_state=self.server_state, app_state=self.lifespan.state
         )
+        protocol.limits = limits
         return protocol
 
     @contextlib.contextmanager
@@ -107,9 +108,12 @@ async def serve_http(broker: BrokerView, listener: socket.socket) -> None:
     credentials, audit = broker.node.server.credentials, broker.node.server.audit
     api = await _load_api(broker)
     api_route = Route("/v1/{path:path}", api or JSONResponse(_API_IS_OFF, 404))
+    limits = PortLimits(broker)
 
-    def check_origin(inner: ASGIApp) -> ASGIApp:
-        return api.check_origin(inner) if api else inner
+    def admit(inner: ASGIApp) -> ASGIApp:
+        """Apply the limits before the costly login, but within CORS, so pages can read refusals."""
+        limited = partial(limits.serve, inner)
+        return api.check_origin(limited) if api else limited
 
     app: ASGIApp = Starlette(
         routes=[api_route, *(route for mount in MOUNTS for route in mount(broker))],
@@ -118,7 +122,7 @@ async def serve_http(broker: BrokerView, listener: socket.socket) -> None:
     app = MemoryMiddleware(SchemaRegistryMiddleware(app, broker), broker.node)
     if allows_anonymous(broker):
         credentials = None  # a cluster that is migrating to TLS secures this port last
-        app = check_origin(app)
+        app = admit(app)
         if ip_address(listener.getsockname()[0]).is_loopback:
             advertised = broker.node.config.advertised_addresses().values()
             app = HostCheck(app, tuple(split_address(each)[0] for each in advertised))
@@ -130,10 +134,9 @@ async def serve_http(broker: BrokerView, listener: socket.socket) -> None:
         ws="none",
         http=HttpProtocol
         if credentials is None
-        else make_auth_protocol(credentials, broker.node.state, audit, broker.logins, check_origin),
-        limit_concurrency=_CONNECTIONS_MAX
-        + (broker.node.config.http_api_streams_max if api else 0),
-        timeout_keep_alive=5,
+        else make_auth_protocol(credentials, broker.node.state, audit, broker.logins, admit),
+        interface="asgi3",
+        timeout_keep_alive=cast("int", broker.node.config.http_idle_timeout_ms / 1000),
         server_header=False,
         proxy_headers=False,  # any local caller could choose its address in the audit log
     )
@@ -143,19 +146,15 @@ async def serve_http(broker: BrokerView, listener: socket.socket) -> None:
     logger.addHandler(handler)
     logger.propagate = False
     server = _Server(config)
-    port = None
-    if credentials is not None:
-        timeout_s = broker.node.config.handshake_timeout_ms / 1000
-        data = broker.node.server
-        port = HttpsPort(data, listener, credentials, server.make_protocol, timeout_s)
-    serving = asyncio.create_task(server.serve(sockets=[] if port else [listener]))
+    make_protocol = partial(server.make_protocol, limits)
+    port = HttpPort(broker.node, listener, credentials, make_protocol, limits)
+    serving = asyncio.create_task(server.serve(sockets=[]))
     try:
         await asyncio.shield(serving)
     finally:
         server.should_exit = server.force_exit = True
         server.stopping.set()
-        if port is not None:
-            port.close()
+        port.close()
         with anyio.CancelScope(shield=True):
             await serving
             for connection in list(server.server_state.connections):

@@ -15,8 +15,9 @@ from starlette.responses import PlainTextResponse
 
 from streambus_broker.controller.acl_checks import is_allowed
 from streambus_broker.errors import RefusedError
-from streambus_broker.http.protocol import PROBE_PATHS, HttpProtocol
-from streambus_broker.http.refusals import retry_response
+from streambus_broker.http.overload import PROBE_PATHS
+from streambus_broker.http.protocol import HttpProtocol
+from streambus_broker.http.refusals import error_response
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -95,7 +96,7 @@ class AuthMiddleware:
             caller = await self._identify(header)
         except RefusedError as error:
             self._audit_refusal("http without a login", None)
-            await retry_response(scope, 429, error)(scope, receive, send)
+            await error_response(scope, 429, error)(scope, receive, send)
             return
         if caller is None:
             detail = (

@@ -18,7 +18,7 @@ from urllib.parse import urlsplit
 
 from starlette.responses import PlainTextResponse
 
-from streambus_broker.http.protocol import PROBE_PATHS
+from streambus_broker.http.overload import PROBE_PATHS
 
 if TYPE_CHECKING:
     from collections.abc import Collection

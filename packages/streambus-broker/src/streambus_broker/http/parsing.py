@@ -30,6 +30,8 @@ if TYPE_CHECKING:
 
 HEAD_BYTES_MAX = 64 * 1024
 """The size limit for a request line with its headers, for a chunk header, and for trailers."""
+_HEADERS_MAX = 1000
+"""Checked between feeds: a parsed header can take twenty times its size in memory."""
 _FEEDS_MAX, _FEED_BYTES_MAX = 16, 4096
 """Limits per event loop iteration, so that blank lines or tiny chunks cannot block the loop."""
 _BLANK_LINE = b"\r\n\r\n"
@@ -121,6 +123,9 @@ class BoundedProtocol(HttpToolsProtocol):
     def _feed_parser(self) -> None:
         if self._framing_bytes >= HEAD_BYTES_MAX:
             self._refuse(f"its headers have more than {HEAD_BYTES_MAX:,} bytes")
+            return
+        if len(self.headers or ()) > _HEADERS_MAX:
+            self._refuse(f"it has more than {_HEADERS_MAX:,} headers")
             return
         try:
             self.parser.feed_data(self._take_request_bytes())

@@ -1,67 +1,139 @@
-"""HTTP/1.1 connections that evict the oldest idle connection when the port is full.
-
-uvicorn returns 503 to all clients while too many connections are open, and does not close
-connections that never sent a request. A few idle clients would make an orchestrator believe that
-the broker is dead. Stalled clients, which never finish a request or never read a response, would
-have the same effect. If no connection is idle, the oldest of these stalled connections is closed.
-If all connections are active, a new connection may only request health probes.
-"""
+"""An HTTP/1.1 connection's part in the rules of `http.overload`."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, cast
-
-from uvicorn.protocols.http.flow_control import service_unavailable
+import json
+import math
+import weakref
+from types import SimpleNamespace
+from typing import TYPE_CHECKING, cast
 
 from streambus_broker.http.memory import PIECE_BYTES
+from streambus_broker.http.overload import PORT_IS_FULL, STALL_S
 from streambus_broker.http.parsing import BoundedProtocol
+from streambus_broker.http.refusals import is_stream
+from streambus_broker.network.connection import restarts_timeout
 from streambus_broker.network.send_queue import limit_kernel_buffer
 
 if TYPE_CHECKING:
     import asyncio
 
-    from starlette.types import ASGIApp, Receive, Scope, Send
+    from streambus_broker.http.overload import PortLimits
 
-PROBE_PATHS = frozenset({"/health/live", "/health/ready", "/health/started"})
-"""The health probes, which are served without authentication, even if the port is full."""
-
-
-class _ProbesOnly:
-    """Serves only health probes, on a connection over the limit."""
-
-    def __init__(self, app: ASGIApp) -> None:
-        self._app = app
-
-    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        app: Any = self._app if scope["path"] in PROBE_PATHS else service_unavailable
-        await app(scope, receive, send)
+_FLUSH_S = 0.05
+_EVICTION_BODY = json.dumps({"error": "TOO_BUSY", "message": PORT_IS_FULL}).encode()
+_EVICTION = (
+    b"HTTP/1.1 503 Service Unavailable\r\nretry-after: 1\r\nconnection: close\r\n"
+    b"content-type: application/json\r\ncontent-length: %d\r\n\r\n%b"
+) % (len(_EVICTION_BODY), _EVICTION_BODY)
 
 
 class HttpProtocol(BoundedProtocol):
-    """An HTTP/1.1 connection that can be evicted when the port is full."""
+    """A connection that tracks its client's progress, and can be evicted.
 
-    _opened_s = 0.0
+    Attributes:
+        limits: The port's limits; set before the connection is made.
+    """
+
+    limits: PortLimits
+    _progress_s = 0.0
+    _received_bytes = 0
+    _closes_after_body = False
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]  # as uvicorn's
-        """Evict an idle or stalled connection if the port is full."""
+        """Bound the send buffers, and register with the port."""
         super().connection_made(transport)
         transport.set_write_buffer_limits(high=PIECE_BYTES // 2)
         limit_kernel_buffer(transport)
-        self._opened_s = self.loop.time()
-        self.app_state = {**self.app_state, "transport": transport}  # ASGI does not expose it
-        limit, self.limit_concurrency = self.limit_concurrency, None  # uvicorn would reject probes
-        if limit is None or len(self.connections) < limit:
-            return
-        others = (each for each in self.connections if isinstance(each, HttpProtocol))
-        evictable = [each for each in others if each is not self and each.waits_for_client]
-        if evictable:
-            oldest = min(evictable, key=lambda each: (not each.is_idle, each._opened_s))
-            self.connections.discard(oldest)
-            oldest.transport.abort()
-        else:
-            self.app = cast("Any", _ProbesOnly(cast("ASGIApp", self.app)))
+        self._progress_s = self.loop.time()
+        for_handlers = {"transport": transport, "connection": weakref.proxy(self)}
+        self.app_state = {**self.app_state, **for_handlers}  # ASGI exposes neither
+        self.limits.clients.add(self)
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        """Release the connection's place and memory."""
+        super().connection_lost(exc)
+        self._unset_keepalive_if_required()  # uvicorn keeps the timer after a reset
+        self.limits.clients.discard(self)
+
+    def on_headers_complete(self) -> None:
+        """Count a complete head as progress; end keep-alive if the port is nearly full."""
+        self._progress_s = self.loop.time()
+        super().on_headers_complete()
+        if not self.is_idle and self.limits.is_nearly_full:
+            self.cycle.keep_alive = False
+
+    def on_body(self, body: bytes) -> None:
+        """Count an upload as progress, unless it trickles or already has its response."""
+        self._received_bytes += len(body)
+        if restarts_timeout(self._received_bytes, len(body)) and not self.is_idle:
+            self._progress_s = self.loop.time()
+        super().on_body(body)
+
+    def on_message_complete(self) -> None:
+        """Close the connection if it only waited for the end of a refused request."""
+        super().on_message_complete()
+        if self._closes_after_body:
+            self.transport.close()
+
+    def pause_writing(self) -> None:
+        """Begin to wait for the client to read."""
+        self._progress_s = self.loop.time()
+        super().pause_writing()
+
+    def on_response_complete(self) -> None:
+        """Begin to wait for the next request."""
+        self._progress_s = self.loop.time()
+        super().on_response_complete()
+
+    def prepare_refusal(self) -> None:
+        """Keep the connection open until the client has sent the refused request's body."""
+        cycle, transport = self.cycle, self.transport
+        if self._is_in_body:
+            if cycle.waiting_for_100_continue:  # the body may or may not follow
+                cycle.keep_alive = False
+            lingering = SimpleNamespace(
+                write=transport.write, is_closing=transport.is_closing, close=self._close_after_body
+            )
+            cycle.transport = cast("asyncio.Transport", lingering)
+
+    def _close_after_body(self) -> None:
+        """Closing during an upload would replace the response by a reset (RFC 9112, 9.6)."""
+        self._closes_after_body = True
+        if not (self._is_in_body and self.is_idle):
+            self.transport.close()
 
     @property
-    def waits_for_client(self) -> bool:
-        """Whether the broker waits for the client to send a request or to read a response."""
-        return self.is_idle or self.cycle.more_body or self.flow.write_paused
+    def address(self) -> str:
+        """The client's IP address."""
+        return self.client[0] if self.client else ""
+
+    @property
+    def stalls_at_s(self) -> float:
+        """The loop time from which it may be evicted; infinite while it waits for the broker."""
+        waits_for_client = (
+            self.is_idle
+            or self.flow.write_paused
+            or (self.cycle.more_body and not self.flow.read_paused)
+        )
+        return self._progress_s + STALL_S if waits_for_client else math.inf
+
+    @property
+    def holds_request_slot(self) -> bool:
+        """Whether it has a request in progress, other than an event stream of the API."""
+        return not (self.is_idle or is_stream(self.cycle.scope))
+
+    def evict(self) -> bool:
+        """Close the connection, with a 503 if its current or next request can have no effect."""
+        self._progress_s = math.inf
+        can_respond = not self.cycle.response_started if self._is_in_body else self.is_idle
+        if not can_respond or self.flow.write_paused or self.transport.is_closing():
+            self.transport.abort()
+            return False
+        if not self.is_idle:
+            self.cycle.disconnected = True
+            self.cycle.message_event.set()
+        self.transport.write(_EVICTION)
+        self.transport.close()
+        self.loop.call_later(_FLUSH_S, self.transport.abort)  # TLS would wait for the client
+        return True

@@ -1,22 +1,27 @@
-"""Errors as JSON or as server-sent events, for the login check and the API for records. Pure."""
+"""Errors as JSON or as server-sent events. `http.overload` adds ``Retry-After``."""
 
 from __future__ import annotations
 
 import json
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
-from starlette.datastructures import Headers
-from starlette.responses import JSONResponse, Response
+from starlette.datastructures import Headers, QueryParams
+from starlette.responses import Response
 
 from streambus_protocol import ErrorCode, ProtocolError
 
 if TYPE_CHECKING:
+    from collections.abc import Mapping
+
     from starlette.types import Scope
 
     from streambus_broker.errors import RefusedError
 
 EVENT_STREAM = "text/event-stream"
 HEADERS = {"Cache-Control": "no-store", "X-Content-Type-Options": "nosniff"}
+TEMPORARY_STATUSES = (429, 503)
+REPLACED_STATUS = "streambus.replaced_status"
+"""The key in a request's scope for the status that a ``problem`` event has replaced."""
 
 
 def describe(error: RefusedError | ProtocolError) -> dict[str, object]:
@@ -24,20 +29,32 @@ def describe(error: RefusedError | ProtocolError) -> dict[str, object]:
     return {"error": ErrorCode(error.code).name, "message": str(error)}
 
 
-def problem_event(error: RefusedError | ProtocolError) -> bytes:
+def problem_event(error: RefusedError | ProtocolError, status: int) -> bytes:
     """Encode an error as an event. The name ``error`` is taken by ``EventSource`` itself."""
-    return b"event: problem\ndata: %b\n\n" % json.dumps(describe(error)).encode()
+    problem = describe(error) | {"retriable": status in TEMPORARY_STATUSES}
+    return b"event: problem\ndata: %b\n\n" % json.dumps(problem).encode()
 
 
-def retry_response(scope: Scope, status: int, error: RefusedError) -> Response:
-    """Report a temporary error so that the client tries again.
+def is_stream(scope: Mapping[str, Any]) -> bool:
+    """Whether a request asks for an event stream of the API."""
+    path: str = scope["path"]
+    return scope["method"] == "GET" and path.startswith("/v1/") and path.endswith("/events")
 
-    ``EventSource`` gives up after any status but 200, and reconnects after a stream's end. Each
-    response resets its last event id (WHATWG HTML 9.2.6), so the event repeats the client's id.
+
+def error_response(scope: Scope, status: int, error: RefusedError | ProtocolError) -> Response:
+    """Report an error in the form that the client can act on.
+
+    ``EventSource`` hides any status but 200 and gives up, and reconnects after a stream's end. So a
+    temporary error becomes an event, and a permanent one only if the page asks for that. Each
+    response resets the last event id (WHATWG HTML 9.2.6), so the event repeats the client's id.
     """
     headers = Headers(scope=scope)
-    is_stream = scope["method"] == "GET" and scope["path"].endswith("/events")
-    if is_stream and EVENT_STREAM in headers.get("accept", ""):
+    if is_stream(scope) and (
+        (status in TEMPORARY_STATUSES and EVENT_STREAM in headers.get("accept", ""))
+        or QueryParams(scope["query_string"]).get("status") == "events"
+    ):
+        scope[REPLACED_STATUS] = status
         last_id = b"id: %b\n" % headers.get("last-event-id", "").encode("latin-1")
-        return Response(last_id + problem_event(error), 200, HEADERS, EVENT_STREAM)
-    return JSONResponse(describe(error), status, {**HEADERS, "Retry-After": "1"})
+        return Response(last_id + problem_event(error, status), 200, HEADERS, EVENT_STREAM)
+    body = json.dumps(describe(error), separators=(",", ":"))
+    return Response(body, status, HEADERS, "application/json")

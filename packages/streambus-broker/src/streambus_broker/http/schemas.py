@@ -87,7 +87,7 @@ class SchemaRegistryMiddleware:
         except (ClientDisconnect, TimeoutError):
             return await _refuse(send, 400, "the request was interrupted")
         except RefusedError as error:
-            return await _refuse(send, 429, error.detail, (b"retry-after", b"1"))
+            return await _refuse(send, 429, error.detail)
         if body is None:
             detail = f"the request has more than {BODY_BYTES_MAX:,} bytes"
             return await _refuse(send, 413, detail, (b"connection", b"close"))

@@ -1,4 +1,4 @@
-"""How many TLS handshakes run at a time, over all ports of a broker.
+"""How many TLS handshakes run at a time, over all data ports of a broker.
 
 A handshake costs the event loop some milliseconds. After a failover a thousand clients come at
 once, and established connections must not wait for all of them.
@@ -25,13 +25,16 @@ The expensive part is over by then, and a stalled client must not block others.
 class HandshakeLimiter:
     """Limits the number of concurrent TLS handshakes.
 
+    Args:
+        concurrent_max: The number of slots.
+
     Attributes:
         under_way: Slots in use.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, concurrent_max: int = CONCURRENT_MAX) -> None:
         self.under_way = 0
-        self._slots = asyncio.Semaphore(CONCURRENT_MAX)
+        self._slots = asyncio.Semaphore(concurrent_max)
         self._started_count = 0
 
     @asynccontextmanager

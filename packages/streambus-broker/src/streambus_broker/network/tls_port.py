@@ -52,6 +52,10 @@ class TlsPort:
 
     # --- for subclasses ------------------------------------------------------------------------
 
+    def can_accept(self) -> bool:
+        """Whether to accept a connection now; otherwise it waits in the listen backlog."""
+        return True
+
     def try_admit(self, arrival: IncomingConnection) -> bool:
         """Decide on admission; `release_slot` must follow if an admitted client cannot connect."""
         raise NotImplementedError
@@ -94,15 +98,21 @@ class TlsPort:
         if not self._is_closed:
             self._loop.add_reader(self._listener, self._accept)
 
+    def _pause(self) -> None:
+        self._loop.remove_reader(self._listener)
+        self._loop.call_later(_PAUSE_S, self._listen)
+
     def _accept(self) -> None:
         for _ in range(_ACCEPTS_PER_ITERATION):
+            if not self.can_accept():
+                self._pause()
+                return
             try:
                 accepted, peer = self._listener.accept()
             except BlockingIOError:
                 return
             except OSError:  # out of file descriptors, or the client has already disconnected
-                self._loop.remove_reader(self._listener)
-                self._loop.call_later(_PAUSE_S, self._listen)
+                self._pause()
                 return
             accepted.setblocking(False)
             arrival = IncomingConnection(str(peer[0]))

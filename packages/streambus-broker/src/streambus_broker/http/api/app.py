@@ -21,11 +21,11 @@ from streambus_broker.http.api.gateway import RETRY_S, Gateway
 from streambus_broker.http.api.openapi import DOCUMENT
 from streambus_broker.http.api.origins import OriginCheck
 from streambus_broker.http.api.parameters import FOLLOW, READ, WRITE, parse_query
-from streambus_broker.http.api.problems import TEMPORARY_STATUSES, InvalidRequestError, status_of
+from streambus_broker.http.api.problems import InvalidRequestError, status_of
 from streambus_broker.http.api.reading import open_cursor, read_page
 from streambus_broker.http.api.writing import Write
 from streambus_broker.http.peer_pool import PeerPool
-from streambus_broker.http.refusals import EVENT_STREAM, HEADERS, describe, retry_response
+from streambus_broker.http.refusals import EVENT_STREAM, HEADERS, describe, error_response
 from streambus_protocol import ErrorCode, ProtocolError
 
 if TYPE_CHECKING:
@@ -69,7 +69,7 @@ class RecordsApi:
             try:
                 response = await self._route(request, send)
             except (RefusedError, ProtocolError) as error:
-                response = _json_response(status_of(error), describe(error))
+                response = error_response(scope, status_of(error), error)
             finally:
                 self._requests.discard(cancel_scope)
             if response is not None:
@@ -95,12 +95,7 @@ class RecordsApi:
         if schemas is READ:
             return Response(await read_page(gateway), 200, HEADERS, JSON)
         query["cursor"] = request.headers.get("last-event-id") or query["cursor"]
-        try:
-            await self._follow(gateway, request, send)
-        except RefusedError as refusal:
-            if (status := status_of(refusal)) in TEMPORARY_STATUSES:
-                return retry_response(request.scope, status, refusal)
-            raise
+        await self._follow(gateway, request, send)
         return None
 
     async def _write(self, gateway: Gateway, request: Request) -> Response:
@@ -175,6 +170,4 @@ def _too_large_error(bytes_max: int) -> RefusedError:
 
 
 def _json_response(status: int, document: object, **headers: str) -> Response:
-    if status in TEMPORARY_STATUSES:
-        headers["Retry-After"] = "1"
     return Response(json.dumps(document, separators=(",", ":")), status, HEADERS | headers, JSON)

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING
 
 from streambus_broker.errors import RefusedError
 from streambus_broker.http.api.gateway import RETRY_S
+from streambus_broker.http.api.problems import status_of
 from streambus_broker.http.api.reading import fetch_error, fetch_request, read_permission
 from streambus_broker.http.api.rendering import decoded_bytes_max, render_records, take
 from streambus_broker.http.refusals import problem_event
@@ -34,6 +35,7 @@ if TYPE_CHECKING:
 _FETCH_WAIT_MS = 5_000
 _METADATA_CHECK_S = 1.0
 _KEEPALIVE_S = 15.0
+_KEEPALIVE = b"retry: 1000\nevent: keepalive\nid: %b\n%b\n"
 _CHUNK_BYTES = 64 * 1024
 
 
@@ -74,11 +76,13 @@ class EventStream:
     async def run(self, emit: Emit) -> None:
         """Send events until cancelled, or until a final ``problem`` event."""
         keepalive_at_s = self._now_s()
+        # A page sees only events with data, but a script may take each data line for a record.
+        data = b"data: {}\n" if self._gateway.query["status"] == "events" else b""
         try:
             while True:
                 if self._now_s() >= keepalive_at_s:
                     # The id also lets a client resume that has not received a record yet.
-                    await emit(b"retry: 1000\nid: %b\n\n" % str(self._cursor).encode())
+                    await emit(_KEEPALIVE % (str(self._cursor).encode(), data))
                     keepalive_at_s = self._now_s() + _KEEPALIVE_S
                 for leader in [at for at, each in self._fetches.items() if each.task.done()]:
                     await self._deliver(self._fetches.pop(leader).task.result(), emit)
@@ -90,7 +94,7 @@ class EventStream:
                     return_when=asyncio.FIRST_COMPLETED,
                 )
         except (RefusedError, ProtocolError) as error:
-            await emit(problem_event(error))
+            await emit(problem_event(error, status_of(error)))
 
     def _start_fetches(self, wait_ms: int) -> None:
         """Ensure that each leader has a fetch for exactly the partitions that it leads now."""
@@ -147,4 +151,4 @@ class EventStream:
         now_s, timeout_s = self._now_s(), self._gateway.query["timeout_ms"] / 1000
         if now_s >= self._report_at_s.setdefault(partition, now_s + timeout_s):
             self._report_at_s[partition] = now_s + _KEEPALIVE_S
-            await emit(problem_event(error))
+            await emit(problem_event(error, 503))

@@ -91,7 +91,11 @@ _SCHEMAS = {
         ),
         description="One for each posted record, in order. An `unknown` record may be written.",
     ),
-    "Problem": _object({"error": _TEXT, "message": _TEXT}, records=_ref("Outcomes")),
+    "Problem": _object(
+        {"error": _TEXT, "message": _TEXT},
+        records=_ref("Outcomes"),
+        retriable={"type": "boolean", "description": "In events: whether the error is temporary."},
+    ),
 }
 _ERRORS = {"401": _response("The caller is not authenticated.", _TEXT, "text/plain")} | _problems(
     {
@@ -100,7 +104,7 @@ _ERRORS = {"401": _response("The caller is not authenticated.", _TEXT, "text/pla
         404: "The topic or the partition does not exist.",
         429: "A quota or a limit is reached; try again.",
         500: "The broker failed, or a stored batch is corrupt.",
-        503: "A leader or its replicas are unavailable; try again.",
+        503: "The broker is overloaded, or a leader or its replicas are unavailable; try again.",
     }
 )
 _READ_ERRORS = _ERRORS | _problems({416: "The position has expired, or is not in this topic."})
@@ -137,7 +141,10 @@ _READ = {
     "parameters": _parameters(READ),
     "responses": {"200": _response("The next records.", _ref("Page")), **_READ_ERRORS},
 }
-_EVENTS = "A message's data is a Record, and its id a cursor. A `problem` event holds a Problem."
+_EVENTS = (
+    "A message's data is a Record, and its id a cursor. A `problem` event holds a Problem. "
+    "A `keepalive` event has the current cursor as its id."
+)
 _FOLLOW = {
     "operationId": "followRecords",
     "summary": "Follow committed records as server-sent events, by default from the end",

@@ -57,7 +57,7 @@ WRITE = {
     ),
     "timeout_ms": _TIMEOUT,
 }
-FOLLOW = {
+_READING = {
     "partition": _integer("Read only this partition.", INT32_MAX),
     "start": _text("Start at one end of each partition.", enum=list(_ENDS)),
     "offset": _integer("Start at this offset of a single partition.", INT64_MAX),
@@ -66,7 +66,13 @@ FOLLOW = {
     "format": _choice("With json, a value that is valid JSON is embedded.", "text", "json"),
     "timeout_ms": _TIMEOUT,
 }
-READ = FOLLOW | {
+FOLLOW = _READING | {
+    "status": _choice(
+        "With events, errors are `problem` events and keepalives have data, so a page sees both.",
+        *("http", "events"),
+    ),
+}
+READ = _READING | {
     "end_offset": _integer("Stop before this offset of a single partition.", INT64_MAX),
     "until": _time("Stop before each partition's first record at or after this time."),
     "limit": _integer("The most records to return.", RECORDS_MAX, minimum=1, default=100),

@@ -19,7 +19,6 @@ _STATUSES = {
     ErrorCode.INTERNAL: 500,
     ErrorCode.CORRUPT_BATCH: 500,
 }
-TEMPORARY_STATUSES = (429, 503)
 
 
 class InvalidRequestError(RefusedError):

@@ -291,6 +291,8 @@ def _http_api(broker: BrokerView) -> Iterator[Metric]:
     yield _labelled(
         "http_api_responses", "Responses of the HTTP API.", "status", counters.responses
     )
+    text = "Requests to the HTTP port that were told to try again later."
+    yield _labelled("http_refusals", text, "status", counters.refusals)
     records = {"in": counters.records_in, "out": counters.records_out}
     yield _labelled("http_api_records", "Records written and read over HTTP.", "direction", records)
     yield _gauge("http_api_streams", "Open event streams of the HTTP API.", counters.streams)
