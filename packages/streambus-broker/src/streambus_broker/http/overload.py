@@ -63,7 +63,7 @@ class PortLimits:
     """Admits the connections and requests of one HTTP port.
 
     Attributes:
-        clients: The candidates for eviction, which add and remove themselves.
+        clients: The candidates for eviction, oldest first, which add and remove themselves.
         connections_max: The effective limit, including the API's event streams.
     """
 
@@ -72,14 +72,14 @@ class PortLimits:
         self._node = broker.node
         self._counters = broker.http_counters
         self._logger = broker.logger("http")
-        self.clients: set[Client] = set()
+        self.clients: dict[Client, None] = {}
         streams_max = config.http_api_streams_max if config.http_api else 0
         self.connections_max = min(
             config.http_connections_max + streams_max, descriptors_for_connections() * 3 // 4
         )
         self._configured_max = config.http_connections_max
         self._in_progress = {"request": 0, "scrape": 0}
-        self._next_search_s = dict.fromkeys(("connection", *self._in_progress), 0.0)
+        self._searched_s = dict.fromkeys(("connection", *self._in_progress), 0.0)
         self._next_log_s = 0.0
 
     @property
@@ -105,10 +105,13 @@ class PortLimits:
     def _evict_stalled(self, limit: str, clients: Iterable[Client]) -> bool:
         """Evict the clients that have stalled for longest; return whether there were any."""
         now_s = self._node.loop.time()
-        if now_s < self._next_search_s[limit]:
+        if now_s < self._searched_s[limit] + _SEARCH_INTERVAL_S:
             return False
-        self._next_search_s[limit] = now_s + _SEARCH_INTERVAL_S
-        stalled = [each for each in clients if each.stalls_at_s <= now_s]
+        # A busy loop may not have read a client's bytes yet, but it has polled since the last pause
+        # in accepting. A request needs its decision now.
+        cutoff_s = self._searched_s[limit] if limit == "connection" else now_s
+        self._searched_s[limit] = now_s
+        stalled = [each for each in clients if each.stalls_at_s <= cutoff_s]
         count = self.connections_max // 8 + 1
         for each in heapq.nsmallest(count, stalled, key=lambda each: each.stalls_at_s):
             self._node.server.count_close("http_overload", PORT_IS_FULL, each.address)

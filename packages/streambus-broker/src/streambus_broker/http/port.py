@@ -26,7 +26,8 @@ if TYPE_CHECKING:
     from streambus_broker.security.credentials import Credentials
 
 _BACKLOG = 2048
-_HANDSHAKE_STALL_S = 2 * STALL_S
+_HANDSHAKES_PER_ITERATION = 16
+_HANDSHAKE_STALL_S = 3 * STALL_S
 """Longer than for a connection, because the evicted client gets no status."""
 _USE_HTTPS = b"this port speaks TLS: use https://\n"
 _REFUSAL = b"HTTP/1.1 400 Bad Request\r\nConnection: close\r\nContent-Length: %d\r\n\r\n%b"
@@ -58,6 +59,8 @@ class HttpPort(TlsPort):
         limits: The port's limits.
     """
 
+    queued_handshakes_expire = False
+
     def __init__(
         self,
         node: Node,
@@ -68,7 +71,7 @@ class HttpPort(TlsPort):
     ) -> None:
         listener.listen(_BACKLOG)
         # Handshakes are only paced: stalled ones must delay neither probes nor the data port.
-        pacing = HandshakeLimiter(limits.connections_max)
+        pacing = HandshakeLimiter(limits.connections_max, _HANDSHAKES_PER_ITERATION)
         super().__init__(listener, pacing, node.config.handshake_timeout_ms / 1000)
         self._server = node.server
         self._credentials = credentials
@@ -101,11 +104,11 @@ class HttpPort(TlsPort):
         assert task is not None
         stalls_at_s = self._loop.time() + _HANDSHAKE_STALL_S
         self._unfinished[task] = _Handshake(task, arrival.address, stalls_at_s)
-        self._limits.clients.add(self._unfinished[task])
+        self._limits.clients[self._unfinished[task]] = None
         try:
             return await super()._do_handshake(accepted, arrival)
         finally:
-            self._limits.clients.remove(self._unfinished.pop(task))
+            del self._limits.clients[self._unfinished.pop(task)]
 
     async def _start_tls(self, accepted: socket.socket, arrival: IncomingConnection) -> None:
         self._unfinished[asyncio.current_task()].stalls_at_s = math.inf  # it waits for its turn

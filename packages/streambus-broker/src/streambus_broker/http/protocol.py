@@ -48,13 +48,13 @@ class HttpProtocol(BoundedProtocol):
         self._progress_s = self.loop.time()
         for_handlers = {"transport": transport, "connection": weakref.proxy(self)}
         self.app_state = {**self.app_state, **for_handlers}  # ASGI exposes neither
-        self.limits.clients.add(self)
+        self.limits.clients[self] = None
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Release the connection's place and memory."""
         super().connection_lost(exc)
         self._unset_keepalive_if_required()  # uvicorn keeps the timer after a reset
-        self.limits.clients.discard(self)
+        self.limits.clients.pop(self, None)
 
     def on_headers_complete(self) -> None:
         """Count a complete head as progress; end keep-alive if the port is nearly full."""

@@ -27,13 +27,17 @@ class HandshakeLimiter:
 
     Args:
         concurrent_max: The number of slots.
+        per_iteration_max: The most handshakes that start in one event loop iteration.
 
     Attributes:
         under_way: Slots in use.
     """
 
-    def __init__(self, concurrent_max: int = CONCURRENT_MAX) -> None:
+    def __init__(
+        self, concurrent_max: int = CONCURRENT_MAX, per_iteration_max: int = PER_ITERATION_MAX
+    ) -> None:
         self.under_way = 0
+        self._per_iteration_max = per_iteration_max
         self._slots = asyncio.Semaphore(concurrent_max)
         self._started_count = 0
 
@@ -57,7 +61,7 @@ class HandshakeLimiter:
 
         timer = loop.call_later(_SLOT_TIMEOUT_S, give_back)
         try:
-            while self._started_count >= PER_ITERATION_MAX:  # noqa: ASYNC110 - it is the next turn that counts
+            while self._started_count >= self._per_iteration_max:  # noqa: ASYNC110 - it is the next turn that counts
                 await asyncio.sleep(0)
             if not self._started_count:
                 loop.call_soon(self._reset_started_count)

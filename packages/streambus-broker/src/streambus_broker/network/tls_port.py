@@ -38,6 +38,9 @@ class TlsPort:
         timeout_s: The timeout for the whole TLS handshake.
     """
 
+    queued_handshakes_expire = True
+    """Whether the timeout includes the wait for a handshake's turn."""
+
     def __init__(
         self, listener: socket.socket, handshakes: HandshakeLimiter, timeout_s: float
     ) -> None:
@@ -141,7 +144,7 @@ class TlsPort:
         problems: list[str] = []
         PROBLEMS.set(problems)
         try:
-            async with asyncio.timeout(self._timeout_s):
+            async with asyncio.timeout(self._timeout_s) as timeout:
                 first = await self._first_byte(accepted)
                 if first and first[0] != _TLS_HANDSHAKE:
                     plain = self.protocol_without_tls(accepted, arrival)
@@ -149,6 +152,8 @@ class TlsPort:
                         raise ConnectionError("a client connected without TLS")
                     await self._loop.connect_accepted_socket(lambda: plain, accepted)
                 else:
+                    if not self.queued_handshakes_expire:
+                        timeout.reschedule(None)  # the TLS transport has its own timeout
                     await self._start_tls(accepted, arrival)
         except (OSError, TimeoutError) as error:
             default_reason = _TIMED_OUT if isinstance(error, TimeoutError) else _DISCONNECTED
