@@ -1,12 +1,29 @@
 """A change whose client has reported a timeout does not start when the cluster recovers."""
 
 import asyncio
+import os
+import signal
+import subprocess
+import sys
+from contextlib import ExitStack
+from pathlib import Path
 
 import pytest
 
 from streambus_broker.testing import SimulatedCluster
-from streambus_client import AsyncAdmin, TopicPartition
+from streambus_client import Admin, AsyncAdmin, TopicPartition
 from streambus_client.errors import ClientError
+from streambus_protocol import (
+    COORDINATION_TOPIC,
+    AlterGroupRequest,
+    AlterMemberRequest,
+    GroupOffset,
+    coordination_partition,
+)
+from streambus_protocol.kafka.messages.delete_groups import DeleteGroupsRequest
+from tests.broker.raw import RawClient
+from tests.support.kafka_client import KafkaClient
+from tests.support.ports import free_ports
 
 CHANGES = {
     "rebalance": lambda admin: admin.rebalance(),
@@ -27,21 +44,96 @@ def test_a_change_that_timed_out_never_starts(change, stalled):
             await admin.create_topic("t", partitions=3, replication_factor=1)
             await admin.reassign({TopicPartition("t", each): (1,) for each in range(3)})
             await asyncio.sleep(2)
-            async with AsyncAdmin(
-                cluster.address, request_timeout_ms=300, random=cluster.random
-            ) as hasty:
-                paused = {(await hasty.describe_cluster()).controller}
-                if stalled == "followers":
-                    paused = set(cluster.machines) - paused
-                for node in paused:
-                    cluster.pause(node)
-                with pytest.raises(ClientError):
-                    await CHANGES[change](hasty)
-                await asyncio.sleep(0.05)
-                for node in paused:
-                    cluster.resume(node)
-                await asyncio.sleep(3)
+            paused = {(await admin.describe_cluster()).controller}
+            if stalled == "followers":
+                paused = set(cluster.machines) - paused
+            await time_out(cluster, paused, CHANGES[change])
             assert [each.name for each in await admin.list_topics()] == ["t"]
             assert {e.replicas for e in (await admin.describe_topic("t")).partitions} == {(1,)}
 
     cluster.run(program)
+
+
+async def time_out(cluster, paused, change, timeout_ms=300):
+    """Try a change while some brokers are stalled, and let them recover."""
+    options = {"request_timeout_ms": timeout_ms, "random": cluster.random}
+    async with AsyncAdmin(cluster.address, **options) as hasty:
+        await hasty.describe_cluster()  # these two open the connections
+        await hasty.list_groups()
+        for node in paused:
+            cluster.pause(node)
+        with pytest.raises(ClientError):
+            await change(hasty)
+        await asyncio.sleep(0.05)
+        for node in paused:
+            cluster.resume(node)
+        await asyncio.sleep(3)
+
+
+@pytest.mark.parametrize("stalled", ["coordinator", "followers"])
+def test_a_group_stays_if_its_deletion_timed_out(stalled):
+    cluster = SimulatedCluster(1)
+
+    async def program():
+        async with AsyncAdmin(cluster.address, random=cluster.random) as admin:
+            await admin.create_topic("t")
+            await admin.reset_group("g", {TopicPartition("t", 0): 0})
+            await asyncio.sleep(2)
+            shards = (await admin.describe_topic(COORDINATION_TOPIC)).partitions
+            paused = {shards[coordination_partition("g")].leader}
+            if stalled == "followers":
+                paused = set(cluster.machines) - paused
+            await time_out(cluster, paused, lambda hasty: hasty.delete_group("g"))
+            assert [each.name for each in await admin.list_groups()] == ["g"]
+
+    cluster.run(program)
+
+
+@pytest.mark.parametrize("action", ["restart", "transfer"])
+@pytest.mark.parametrize("stalled", ["controller", "target"])
+def test_a_restart_or_transfer_that_timed_out_never_starts(action, stalled):
+    cluster, restarts = SimulatedCluster(1), []
+
+    async def program():
+        async with AsyncAdmin(cluster.address, random=cluster.random) as admin:
+            await asyncio.sleep(2)
+            controller = (await admin.describe_cluster()).controller
+            target = controller % 3 + 1
+            cluster.machines[target].broker.node.restart = lambda: restarts.append(target)
+            paused = {target if stalled == "target" else controller}
+            await time_out(cluster, paused, lambda hasty: hasty.alter_member(target, action), 100)
+            assert ((await admin.describe_cluster()).controller, restarts) == (controller, [])
+            await admin.alter_member(target, action)
+            assert restarts or (await admin.describe_cluster()).controller == target
+
+    cluster.run(program)
+
+
+def test_a_stopped_process_drops_the_changes_of_clients_that_have_left(tmp_path):
+    address = f"127.0.0.1:{free_ports(1)[0]}"
+    command = [Path(sys.executable).with_name("streambus"), "serve", f"--data-dir={tmp_path}"]
+    native = (
+        AlterGroupRequest("g", (GroupOffset("t", 0, 1),), delete=False, validate_only=False),
+        AlterGroupRequest("g", (), delete=True, validate_only=False),
+        AlterMemberRequest("restart", 1, "", 0),
+    )
+    with ExitStack() as stack:
+        enter = stack.enter_context
+        broker = enter(subprocess.Popen([*command, f"--listen={address}", "--http=off"]))
+        stack.callback(broker.kill)
+        admin = enter(Admin(address, request_timeout_ms=60_000))
+        admin.create_topic("t", partitions=1)
+        admin.reset_group("g", {TopicPartition("t", 0): 0})
+        witness, *clients = (enter(RawClient(address)) for _ in range(len(native) + 1))
+        with KafkaClient(address) as kafka:
+            kafka.fetch("t")
+            broker.send_signal(signal.SIGSTOP)
+            os.waitpid(broker.pid, os.WUNTRACED)
+            kafka.send(DeleteGroupsRequest(("g",)), 2)
+        for client, request in zip(clients, native, strict=True):
+            with client:
+                client.send(request)
+        broker.send_signal(signal.SIGCONT)
+        admin.create_topic("later")
+        assert admin.describe_group("g").partitions[0].offset == 0
+        assert not witness.fetch("t", 0).error

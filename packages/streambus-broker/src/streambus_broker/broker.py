@@ -408,6 +408,8 @@ class Broker(BrokerAliases):
             *table.queue_rows(self.queues),
         )
         self.pipeline = Pipeline(server, node.state, rows)
+        lease_s = node.config.broker_timeout_ms / 1000
+        self.pipeline.confirm_majority = partial(quorum.confirm_majority, lease_s)
         security_setup.install_authorizer(node, quorum, self.pipeline)
         subscribers += (
             lambda _changes: self.jobs.wake_all(),

@@ -16,7 +16,7 @@ from streambus_broker.network.memory import SMALL_BYTES
 from streambus_protocol import ErrorCode, encode_message, encode_message_parts
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Coroutine, Sequence
+    from collections.abc import Awaitable, Callable, Coroutine, Sequence
 
     from streambus_broker.network.connection import Connection
     from streambus_broker.network.steps import Steps
@@ -276,10 +276,10 @@ class Call:
 
 
 class PendingChange:
-    """A context in which a handler prepares a client's change of the metadata.
+    """A context in which a handler prepares a client's administrative change.
 
     A client closes its connection when a request times out, and reports a failure. The change must
-    not start after that. Once its first command is proposed, the others follow in any case, so
+    not start after that. Once its first step is taken, the others follow in any case, so
     that no change stays half done.
 
     Attributes:
@@ -297,19 +297,29 @@ class PendingChange:
     def __exit__(self, *_: object) -> None:
         self.connection = None  # tasks that the handler started keep the context
 
-    def start(self) -> None:
-        """Record that the change starts now.
-
-        Raises:
-            RefusedError: The client has disconnected.
-        """
-        if self.connection is not None and self.connection.transport.is_closing():
-            detail = "the client has disconnected; nothing was changed"
-            raise RefusedError(ErrorCode.REQUEST_TIMED_OUT, detail)
-        self.connection = None
-
 
 PENDING_CHANGE: ContextVar[PendingChange | None] = ContextVar("pending_change", default=None)
+
+
+async def start_change(confirm: Callable[[], Awaitable[None]] | None = None) -> None:
+    """Let the `PendingChange` of this task start, if there is one.
+
+    Args:
+        confirm: Waits until the brokers respond that the change needs.
+
+    Raises:
+        RefusedError: The client has disconnected, or ``confirm`` raised this error.
+    """
+    if (change := PENDING_CHANGE.get()) is None or change.connection is None:
+        return
+    if confirm is not None:
+        await confirm()
+    for _ in range(2):  # after a stall, only the next poll finds the EOF behind the request
+        await asyncio.sleep(0)
+    if change.connection is not None and change.connection.transport.is_closing():
+        detail = "the client has disconnected; nothing was changed"
+        raise RefusedError(ErrorCode.REQUEST_TIMED_OUT, detail)
+    change.connection = None
 
 
 def encode_generic(message: Any, call: Call) -> bytes:

@@ -31,7 +31,7 @@ from streambus_broker.controller.setting_changes import check_level
 from streambus_broker.controller.state import ClusterState
 from streambus_broker.controller.validation import check_changes, check_command
 from streambus_broker.errors import RefusedError, UncertainError
-from streambus_broker.network.calls import PENDING_CHANGE
+from streambus_broker.network.calls import start_change
 from streambus_broker.network.peers import PeerError
 from streambus_broker.quorum.identity import store_cluster_id, stored_cluster_id
 from streambus_broker.quorum.raft_log import TreeLogStorage
@@ -551,9 +551,7 @@ class MetadataQuorum:
     ) -> tuple[Any, list[str]]:
         """Propose a command like `propose`, and return its warnings as well as its result."""
         self._check_level(command)
-        if (change := PENDING_CHANGE.get()) is not None and change.connection is not None:
-            await self._confirm_majority()
-            change.start()
+        await start_change(self.confirm_majority)
         encoded, server = encode_command(command), self.server
         proposed = (
             server.propose(encoded) if term is None else server.propose_in_term(encoded, term)
@@ -573,14 +571,14 @@ class MetadataQuorum:
             raise RefusedError(ErrorCode(code), detail)
         return response, warnings
 
-    async def _confirm_majority(self) -> None:
+    async def confirm_majority(self, within_s: float = _RESPONSE_TIMEOUT_S) -> None:
         """Wait for a majority: without one, a logged command would commit only after the outage.
 
         Raises:
             RefusedError: No majority has responded.
         """
         is_confirmed = self._loop.time() - self._committed_s < TICK_S
-        if not (is_confirmed or await self.catch_up(_RESPONSE_TIMEOUT_S)):
+        if not (is_confirmed or await self.catch_up(within_s)):
             detail = f"the metadata cannot change now: {self.no_quorum_reason()}"
             raise RefusedError(ErrorCode.NO_QUORUM, detail)
 

@@ -20,7 +20,7 @@ from streambus_broker.controller.settings import (
     parse_level,
 )
 from streambus_broker.errors import RefusedError, UncertainError
-from streambus_broker.network.calls import run_in_thread
+from streambus_broker.network.calls import run_in_thread, start_change
 from streambus_broker.network.peers import NotConnectedError, PeerError
 from streambus_broker.partitions.catch_up import is_catching_up, progress_of
 from streambus_broker.partitions.digest import DIGEST_RANGE_BYTES, compute_digest
@@ -122,6 +122,7 @@ class OperationsApi:
                     ErrorCode.INVALID_REQUEST,
                     "this broker is embedded in another program; only that program can restart it",
                 )
+            await start_change()
             self._node.restart()
             return
         if action in ("maintenance_on", "maintenance_off"):
@@ -134,10 +135,19 @@ class OperationsApi:
                 ErrorCode.NOT_CONTROLLER,
                 f"broker {quorum.controller} is the controller; retry there",
             )
+        if action in ("restart", "transfer"):
+            await start_change(partial(self._confirm_target, broker_id))
         if action == "restart":
             await self._forward_restart(request)
             return
         await quorum.change_member(action, broker_id, (request.host, request.port))
+
+    async def _confirm_target(self, broker_id: int) -> None:
+        """Refuse to instruct a stalled broker, which would act only when it recovers."""
+        is_connected = self._quorum.transport.link(broker_id) is not None
+        if is_connected and not await self._is_responsive(broker_id):
+            detail = f"broker {broker_id} did not respond; nothing was changed"
+            raise RefusedError(ErrorCode.REQUEST_TIMED_OUT, detail)
 
     async def _forward_restart(self, request: AlterMemberRequest) -> None:
         """Forward a restart request to another broker.

@@ -32,6 +32,7 @@ from streambus_broker.network.calls import (
     TimeSlice,
     encode_generic,
     encode_incrementally,
+    start_change,
 )
 from streambus_broker.network.connection import ApiStats, Route
 from streambus_broker.requests.meters import BYTES_IN, CHANGES, MUTATING_APIS, MUTATIONS
@@ -68,6 +69,10 @@ if TYPE_CHECKING:
 
 WRITER_PAUSE_MS_MAX = 10_000
 """The longest pause for a throttled client that writes or changes something."""
+_COORDINATOR_CHANGES = frozenset(
+    {ApiKey.ALTER_GROUP, ApiKey.CREATE_QUEUE, ApiKey.REDRIVE_QUEUE, ApiKey.ABORT_TRANSACTION}
+)
+"""The administrative changes that write to the coordination log, instead of proposing metadata."""
 _TASKS_MAX = 1_000
 """The limit on concurrent handler tasks; further requests get TOO_BUSY."""
 _PENDING_GUARANTEED = 16
@@ -138,18 +143,20 @@ class Pipeline:
         meters: Count the callers' usage; None while there are no quotas.
         check_current: Called before each audited change; rejects the change while the access rules
             may be stale.
+        confirm_majority: Awaited before each of the `_COORDINATOR_CHANGES`.
     """
 
     def __init__(self, server: DataServer, state: ClusterState, rows: Iterable[ApiHandler]) -> None:
         self.rows = tuple(rows)
         self.stats: dict[str, ApiStats] = {}
         self.check_current: Callable[[Call, Any], None] = lambda _call, _message: None
+        self.confirm_majority: Callable[[], Awaitable[None]] | None = None
         self.meters: Meters | None = None
         self._server = server
         self._state = state
         self._authorizer: Authorizer | None = None
         self._tasks: dict[asyncio.Task[None], Connection] = {}
-        self._by_api = {row.api: row for row in self.rows}
+        self._by_api = {row.api: self._guard(row) for row in self.rows}
         for row in self.rows:
             stats = self.stats[row.api.name.lower()] = ApiStats()
             serve = self._build_handler(row)
@@ -188,6 +195,18 @@ class Pipeline:
         self._server.access_version += 1  # ends the existing ones
 
     # --- the stages ----------------------------------------------------------------------------
+
+    def _guard(self, row: ApiHandler) -> ApiHandler:
+        """Make a coordinator's change start only while its client waits: see `PendingChange`."""
+
+        def handle(call: Call, message: Any) -> Any:
+            return self._run_if_awaited(partial(row.handle, call, message))
+
+        return row._replace(handle=handle) if row.api in _COORDINATOR_CHANGES else row
+
+    async def _run_if_awaited(self, work: Callable[[], Awaitable[Any]]) -> Any:
+        await start_change(self.confirm_majority)
+        return await work()
 
     def _build_handler(self, row: ApiHandler) -> Serve:
         """Make the function that serves an API."""
@@ -355,6 +374,8 @@ class Pipeline:
             self._check_request_access(self._authorizer, row, call, message)
         if row.api in MUTATING_APIS:
             work = partial(self._count_mutations, row, call, message, work)
+        elif row.api in _COORDINATOR_CHANGES:
+            work = partial(self._run_if_awaited, work)
         if audit is not None and row.changes is not None:
             tell = tell or partial(row.changes, message, self._state)
             if tell() is not None:
