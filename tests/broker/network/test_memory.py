@@ -17,16 +17,20 @@ MIB = 1 << 20
 class Reader:
     """Fetches a batch of 1 MiB again and again; it takes ``read_s`` for each."""
 
-    def __init__(self, budget, read_s, *, stalls=False):
+    def __init__(self, budget, read_s, *, stalls=False, wait_s=None):
         self.count, self.evictions, self.peak_bytes = 0, [], 0
         progress = int if stalls else asyncio.get_running_loop().time
         self.account = Account(budget, self.evictions.append, progress)
-        self.task = asyncio.create_task(self._read(read_s))
+        self.task = asyncio.create_task(self._read(read_s, wait_s))
 
-    async def _read(self, read_s):
+    async def _read(self, read_s, wait_s):
         account = self.account
         while not self.evictions:
-            await account.wait_for_room()
+            try:
+                async with asyncio.timeout(wait_s):
+                    await account.wait_for_room()
+            except TimeoutError:
+                continue
             account.is_blocked = True
             account.charge(self, MIB)
             self.peak_bytes = max(self.peak_bytes, account.budget.response_bytes)
@@ -55,6 +59,23 @@ def test_slow_readers_take_turns_and_leave_room_for_a_fast_one(stalls):
             each.task.cancel()
             each.account.close()
         assert budget.response_bytes == 0
+
+    SimulatedCluster(brokers=1).run(program)
+
+
+@pytest.mark.parametrize("were_fast", [False, True])
+def test_a_healthy_reader_amid_a_stalled_crowd_does_not_wait_for_its_turn(were_fast):
+    async def program():
+        budget = MemoryBudget(asyncio.get_running_loop(), 256 * MIB, 600)
+        crowd = [Reader(budget, 999, stalls=True) for _ in range(700)]
+        healthy = Reader(budget, 0.09, wait_s=0.5)
+        crowd += [Reader(budget, 999, stalls=True) for _ in range(300)]
+        for each in (*crowd, healthy) if were_fast else ():
+            each.account.room_bytes()  # a fetch at the end of the log
+        await asyncio.sleep(12)
+        assert healthy.count > 100
+        for each in (*crowd, healthy):
+            each.task.cancel()
 
     SimulatedCluster(brokers=1).run(program)
 

@@ -9,6 +9,8 @@ Rules:
   full. The reader that has waited longest is served next. Other requests never wait for the pool.
 - While the pool is full, fast readers borrow from a reserve. A reader is fast if it took its last
   response promptly. New readers are tried one at a time, so that a crowd cannot fill the reserve.
+- A stalled client never repeats an empty fetch. Readers that do are tried first, and the last
+  quarter of the reserve is theirs.
 - While readers wait, a connection is closed if it reads nothing, or does not return the reserve.
 - The size of other responses is not known in advance. If they exceed the whole budget, the
   connections that hold the most are closed.
@@ -61,6 +63,7 @@ class Account:
         is_exempt: Whether it is neither charged nor limited.
         is_blocked: Whether a write waits for the client.
         is_fast: Whether the client took its last response promptly; None before its first fetch.
+        is_polling: Whether it has ever asked again after a wait for memory timed out.
         is_borrowing: Whether its charges count against the reserve.
         served_at: The check at which it was last allowed records, or first asked for them.
         charged_at: The check since which it has had charges.
@@ -77,6 +80,7 @@ class Account:
         "is_borrowing",
         "is_exempt",
         "is_fast",
+        "is_polling",
         "last_progress",
         "progress",
         "served_at",
@@ -93,7 +97,7 @@ class Account:
         self.size_bytes = self.charged_at = 0
         self.served_at = -1
         self.last_progress = (0, 0)
-        self.is_exempt = self.is_blocked = self.is_borrowing = False
+        self.is_exempt = self.is_blocked = self.is_borrowing = self.is_polling = False
         self.is_fast: bool | None = None
         self.waiters: dict[Callable[[], object], None] = {}
         self._charges: dict[object, int] = {}
@@ -183,6 +187,8 @@ class MemoryBudget:
             free_bytes = self._available_bytes(account)
             if free_bytes <= 0:
                 self.denials += 1
+                if not account.waiters and self._denied.get(account, self._now) < self._now:
+                    account.is_polling = True
                 self._denied[account] = self._now
                 if account.served_at < 0:
                     account.served_at = self._now
@@ -218,16 +224,17 @@ class MemoryBudget:
 
     def _free_bytes(self, *, reserve: bool) -> int:
         if reserve:
-            return self._reserve_bytes - self._borrowed_bytes
+            return self._reserve_bytes * 3 // 4 - self._borrowed_bytes
         return self._pool_bytes - self.response_bytes + self._borrowed_bytes
 
     def _available_bytes(self, account: Account) -> int:
         if account.is_blocked and self.is_tight:
             return 0
-        if account.size_bytes:
-            return self._free_bytes(reserve=account.is_borrowing)
         free_bytes = self._free_bytes(reserve=False)
-        return max(free_bytes, self._free_bytes(reserve=True)) if account.is_fast else free_bytes
+        loan_bytes = self._free_bytes(reserve=True) + self._reserve_bytes // 4 * account.is_polling
+        if account.size_bytes:
+            return loan_bytes if account.is_borrowing else free_bytes
+        return max(free_bytes, loan_bytes) if account.is_fast else free_bytes
 
     def _wake(self) -> None:
         """Wake waiting fetches, a few at a time: they may read only in a later loop iteration."""
@@ -240,6 +247,7 @@ class MemoryBudget:
                     promised_bytes += _WAKE_BYTES
                     waiter = next(iter(account.waiters))
                     del account.waiters[waiter]
+                    self._denied[account] = self._now  # its retry is not a poll
                     waiter()
         finally:
             self._is_waking = promised_bytes > 0
@@ -268,7 +276,7 @@ class MemoryBudget:
         if new or any(each.is_fast for each in waiting):
             self._recall_loans()
         if new and self._borrowed_bytes < self._reserve_bytes // 2:
-            new[-1].is_fast = True
+            max(reversed(new), key=attrgetter("is_polling")).is_fast = True
         if not self._is_waking:
             self._wake()
         if waiting:
