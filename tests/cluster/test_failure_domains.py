@@ -1,17 +1,27 @@
-"""Simulated clusters in racks and on hosts: they repair themselves, and survive a lost domain."""
+"""Clusters in racks and on hosts: they repair themselves, and survive a lost domain."""
 
 import asyncio
+import re
+from urllib.request import urlopen
 
 import pytest
 
+from streambus_broker.backup.repository import Repository
+from streambus_broker.backup.topics import restore_cluster, restore_topics
 from streambus_broker.recovery.plan import make_plan
 from streambus_broker.testing import SimulatedCluster
-from streambus_client import AsyncAdmin, AsyncProducer, TopicPartition
+from streambus_client import Admin, AsyncAdmin, AsyncImporter, AsyncProducer, TopicPartition
 from streambus_client.errors import ClientError
 from streambus_protocol import COORDINATION_TOPIC
 from streambus_storage.testing import SimulatedFileSystem
+from tests.cluster.conftest import Cluster
+from tests.links.sites import TOPIC, Site
 from tests.recovery.support import survivor_on
+from tests.support.command_line import streambus
 from tests.support.layouts import crowding, sites
+from tests.support.ports import free_ports
+from tests.support.simulated_backups import URL, planned
+from tests.support.waiting import wait_until
 from tests.upgrades.releases import two_releases, upgraded
 
 
@@ -221,3 +231,69 @@ def test_a_recovery_chooses_voters_by_the_rule(layout, expected):
         assert set(make_plan(survivor_on(e).survey for e in disks).membership.voters) == expected
 
     cluster.play(scenario)
+
+
+@pytest.mark.parametrize("route", ["cluster", "topics", "link"])
+def test_restores_and_links_put_one_replica_on_a_host(route):
+    cluster = Racks("-1 -1 -2")
+    source = Site(beside=cluster)
+
+    async def copy(admin, importer):
+        if route == "link":
+            await admin.create_link("source", source.address)
+            return
+        await source.admin.start_backup(URL)
+        await asyncio.sleep(12)
+        place = Repository(URL, source.bucket, None)
+        at_ms = (await source.admin.backup_status()).last_ms
+        if route == "cluster":
+            await restore_cluster(place, await planned(place, at_ms), admin, importer, int)
+        else:
+            plan = await planned(place, at_ms, [TOPIC])
+            await restore_topics(place, plan, admin, importer, {TOPIC: TOPIC}, int)
+
+    async def program():
+        async with (
+            source.connected(),
+            AsyncAdmin(cluster.address, random=cluster.random) as admin,
+            AsyncImporter(cluster.address, random=cluster.random) as importer,
+        ):
+            await source.admin.create_topic(TOPIC, partitions=4, replication_factor=3)
+            await source.write(b"x")
+            await copy(admin, importer)
+            await asyncio.sleep(4)
+            partitions = (await admin.describe_topic(TOPIC)).partitions
+            assert {len(each.replicas) for each in partitions} == {2}
+            assert partitions[0].latest == 1
+            assert await cluster.worst(admin, TOPIC) == (0, 0)
+
+    cluster.run(program)
+
+
+def test_the_command_line_and_the_console_report_a_shared_domain(tmp_path, request):
+    http, *ports = free_ports(6)
+    cluster = Cluster(tmp_path, ports)
+    request.addfinalizer(cluster.stop_all)
+    cluster.voters = ",".join(cluster.voters.split(",")[:3])
+    for node, rack, host in sites("a1 b c a2 a1"):
+        more = {"voters": "", "join": cluster.addresses[0]} if node > 3 else {}
+        more["http"] = f"127.0.0.1:{http}" if node == 1 else "off"
+        cluster.start(node, cluster.config(node, rack=rack, host_id=host or "", **more))
+    cluster.wait_ready()
+    with Admin(cluster.bootstrap) as admin:
+        admin.create_topic("t", partitions=1)
+
+    def assign(replicas):
+        done = streambus("topic", "alter", "t", "--assignment", replicas, address=cluster.bootstrap)
+        assert done.returncode == 0, done.stderr
+        return re.findall(rb"would share a (\w+)", done.stderr)
+
+    def can_lose_rack():
+        with urlopen(f"http://127.0.0.1:{http}/console/", timeout=30) as page:
+            return re.findall(rb"Can lose a rack: <b[^>]*>(\w+)", page.read())
+
+    assert assign("0:1,2,3") == []
+    wait_until(lambda: can_lose_rack() == [b"yes"])
+    assert assign("0:1,2,4") == [b"rack"]
+    wait_until(lambda: can_lose_rack() == [b"no"])
+    assert assign("0:1,2,5") == [b"host"]
