@@ -8,7 +8,14 @@ from streambus_broker.http.local_connection import LocalConnection
 from streambus_broker.network.memory import Account, MemoryBudget
 from streambus_broker.testing import SimulatedCluster
 from streambus_client import AsyncConsumer
-from streambus_protocol import QueueFetchRequest, QueueFetchResponse, QueuePartition
+from streambus_protocol import (
+    FetchPartition,
+    FetchRequest,
+    FetchResponse,
+    QueueFetchRequest,
+    QueueFetchResponse,
+    QueuePartition,
+)
 from tests.links.sites import TOPIC, Site
 
 MIB = 1 << 20
@@ -127,5 +134,53 @@ def test_a_fetch_waits_for_memory_while_a_producer_does_not(read):
             reserve.close()
             assert b"value" in await asyncio.wait_for(reading, 0.2)
             assert budget.response_bytes == 0
+
+    site.run(program, limit_s=600)
+
+
+def test_an_unread_response_expires_even_if_nobody_needs_its_memory():
+    async def program():
+        budget = MemoryBudget(asyncio.get_running_loop(), 256 * MIB, 20)
+        stalled, slow = Reader(budget, 999, stalls=True), Reader(budget, 999)
+        await asyncio.sleep(19)
+        assert not stalled.evictions
+        await asyncio.sleep(2)
+        assert (len(stalled.evictions), slow.evictions, budget.response_bytes) == (1, [], MIB)
+        for each in (stalled, slow):
+            each.task.cancel()
+
+    SimulatedCluster(brokers=1).run(program)
+
+
+def test_fetches_beyond_the_limit_of_a_connection_do_not_wait():
+    site = Site(0, brokers=1)
+
+    async def program():
+        async with site.connected():
+            await site.admin.create_topic(TOPIC)
+            ask = LocalConnection(site.machines[1].broker, None, "").request
+            request = FetchRequest(5_000, 1, MIB, (FetchPartition(TOPIC, 0, 0, -1, MIB),))
+            fetches = [asyncio.create_task(ask(request, FetchResponse)) for _ in range(2_010)]
+            done, _ = await asyncio.wait(fetches, timeout=1)
+            assert len(done) == 10
+            await asyncio.gather(*fetches)
+
+    site.run(program, limit_s=600)
+
+
+def test_shrunk_fetches_starve_no_partition():
+    site = Site(0, brokers=1, queued_bytes_max=8 * MIB)
+
+    async def program():
+        async with site.connected():
+            await site.admin.create_topic(TOPIC, partitions=4)
+            for number in range(40):
+                await site.producer.send(TOPIC, site.random.randbytes(90_000), partition=number % 4)
+            budget = site.machines[1].broker.node.server.memory
+            Account(budget, pytest.fail, int).charge("response", 3 * MIB - 1)
+            options = {"start": "earliest", "random": site.random}
+            async with AsyncConsumer(site.address, TOPIC, **options) as consumer:
+                records = aiter(consumer)
+                assert {(await anext(records)).partition for _ in range(12)} == {0, 1, 2, 3}
 
     site.run(program, limit_s=600)

@@ -14,6 +14,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, suppress
 from http.client import HTTPConnection
 from pathlib import Path
+from urllib.request import urlopen
 
 import pytest
 
@@ -110,13 +111,17 @@ def kafka(site):
     site.stack.enter_context(KafkaClient(site.kafka, site.tls)).send(request, 12)
 
 
-def events(site, path=b"events?start=earliest"):
+def events(site, path=b"/v1/topics/t/events?start=earliest"):
     client = site.stack.enter_context(socket.create_connection(site.http.split(":")))
-    client.sendall(b"GET /v1/topics/t/%b HTTP/1.1\r\nHost: localhost\r\n\r\n" % path)
+    client.sendall(b"GET %b HTTP/1.1\r\nHost: localhost\r\n\r\n" % path)
 
 
 def pages(site):
-    events(site, b"records")
+    events(site, b"/v1/topics/t/records")
+
+
+def downloads(site):
+    events(site, b"/console/value?name=t&at=0-0")
 
 
 @pytest.mark.parametrize(
@@ -127,6 +132,7 @@ def pages(site):
         (kafka, False, True),
         (events, False, False),
         (pages, False, True),
+        (downloads, False, True),
     ],
 )
 def test_a_thousand_stalled_readers(tmp_path, ask, tls, has_backlog):
@@ -143,6 +149,21 @@ def test_a_thousand_stalled_readers(tmp_path, ask, tls, has_backlog):
         for _ in range(20):
             offset = site.writer.produce("t", VALUE[:100_000]).base_offset
             wait_until(lambda at=offset: newcomer.fetch("t", at, wait_ms=500).batches)
+        site.check_peak(allowed)
+
+
+def test_concurrent_console_pages_of_large_records(tmp_path):
+    def get(_):
+        with urlopen(f"http://{site.http}/console/topic?name=t", timeout=120) as page:
+            return b"vvvv" in page.read()
+
+    with ExitStack() as stack, ThreadPoolExecutor(40) as threads:
+        site = Site(tmp_path, stack)
+        for _ in range(3):
+            site.fill()
+        get(0)  # loads the console
+        allowed = site.cap(BUDGET // 2)
+        assert all(threads.map(get, range(40)))
         site.check_peak(allowed)
 
 

@@ -88,7 +88,7 @@ class _Server(uvicorn.Server):
 MOUNTS: tuple[Mount, ...] = (health_routes, metrics_routes, console_routes)
 
 
-def _on_disconnect(request: Request, error: Exception) -> Response:
+async def _on_disconnect(request: Request, error: Exception) -> Response:
     """Ignore a client that disconnects mid-request; that is not a broker error."""
     del request, error
     return Response(status_code=400)

@@ -7,6 +7,7 @@ any path, without configuration.
 from __future__ import annotations
 
 import json
+from contextlib import nullcontext
 from typing import TYPE_CHECKING
 
 from starlette.responses import HTMLResponse, Response
@@ -29,6 +30,7 @@ from streambus_broker.http.console.render import file_extension
 from streambus_broker.http.console.schema_pages import schema_page, subjects_page
 from streambus_broker.http.console.settings_page import settings_page
 from streambus_broker.http.console.topic_page import read_record, topic_page
+from streambus_broker.http.memory import memory_of
 from streambus_protocol import ErrorCode, ProtocolError
 
 if TYPE_CHECKING:
@@ -106,7 +108,10 @@ class _Endpoints:
             page = self._console.page_request(request)
             part = page.param("only")
             chosen = part if part in _FRAGMENTS.get(template, ()) else template
-            async with page.reader:
+            kind = "search" if chosen == "topic" and page.param("q") else chosen
+            reads_records = template in ("topic", "group")
+            slot = self._console.read_slot(kind, request) if reads_records else nullcontext()
+            async with slot, page.reader:
                 try:
                     text = await self._console.render(chosen, page, await view(page))
                 except (NotFoundError, RefusedError, ProtocolError) as error:
@@ -150,7 +155,9 @@ class _Endpoints:
         """Return the value of a record as a file."""
         page = self._console.page_request(request)
         partition, _, offset = page.param("at").partition("-")
-        async with page.reader:
+        account = memory_of(request.scope).account
+        async with self._console.read_slot("value", request), page.reader:
+            await account.wait_for_room()
             try:
                 topic = page.topic()
                 [extent] = await page.reader.fetch_ranges(topic, (int(partition),))
@@ -159,6 +166,7 @@ class _Endpoints:
                 return Response(str(error), 404, _SECURITY_HEADERS, "text/plain")
         if record is None or record.value is None:
             return Response("there is no value", 404, _SECURITY_HEADERS, "text/plain")
+        account.charge("value", len(record.value))
         place = f"{topic.name:.200}-{record.partition}-{record.offset}"
         name = f"{place}.{file_extension(record.value)}"
         return Download(name, "application/octet-stream", [record.value]).response(_PRIVATE_HEADERS)

@@ -5,9 +5,12 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import os
+from collections import defaultdict
+from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Any
 
 import jinja2
+from starlette.requests import ClientDisconnect
 
 from streambus_broker._version import BUILD
 from streambus_broker.http.console import formatting
@@ -16,6 +19,8 @@ from streambus_broker.http.console.render import escape_controls
 from streambus_broker.network.calls import run_in_thread
 
 if TYPE_CHECKING:
+    from collections.abc import AsyncIterator
+
     from starlette.requests import Request
 
     from streambus_broker.http.console.page_request import Context
@@ -25,6 +30,7 @@ _HERE = os.path.dirname(__file__)
 _REFRESH_S, _REFRESH_FACTOR = 3, 50
 """A page refreshes every 3 s, or after 50 times its rendering time if that is longer."""
 _CONCURRENT_SEARCHES_MAX = 1  # a search takes half of the event loop's time
+_CONCURRENT_READS_MAX = 3  # a page holds all its records until it is rendered
 _TYPES = {".js": "text/javascript", ".css": "text/css", ".svg": "image/svg+xml"}
 
 
@@ -37,6 +43,7 @@ class Console:
     Attributes:
         search_slots: Limits the number of concurrent searches.
         export_lock: Held while an export is built in memory.
+        read_slots: Limit the concurrent requests that hold records, for each kind of request.
         streams: The number of open live streams.
     """
 
@@ -44,6 +51,9 @@ class Console:
         self.broker = broker
         self.search_slots = asyncio.Semaphore(_CONCURRENT_SEARCHES_MAX)
         self.export_lock = asyncio.Lock()
+        self.read_slots: dict[str, asyncio.Semaphore] = defaultdict(
+            lambda: asyncio.Semaphore(_CONCURRENT_READS_MAX)
+        )
         self.streams = 0
         self.static = dict(_static_files())
         self.templates = jinja2.Environment(
@@ -67,6 +77,19 @@ class Console:
     def page_request(self, request: Request) -> PageRequest:
         """Create the per-request state."""
         return PageRequest(self.broker, request, self.search_slots)
+
+    @asynccontextmanager
+    async def read_slot(self, kind: str, request: Request) -> AsyncIterator[None]:
+        """Hold one of the `read_slots`.
+
+        Raises:
+            ClientDisconnect: The browser has left while the request was queued.
+        """
+        async with self.read_slots[kind]:
+            await asyncio.sleep(0)  # the EOF of a browser that has left may still be unread
+            if await request.is_disconnected():
+                raise ClientDisconnect
+            yield
 
     async def render(self, template: str, page: PageRequest, context: Context) -> str:
         """Render a page or a page fragment."""

@@ -201,18 +201,24 @@ async def _events(console: Console, page: PageRequest) -> AsyncIterator[str]:
     last_id = page.request.headers.get("last-event-id", "")
     tail = _Tail(search.node, last_id or page.param("after"))
     topic_id, event_id = page.param("id"), ""
+    if console.streams >= _STREAMS_MAX:  # others have started since the first check
+        return
     console.streams += 1
     try:
         async with page.reader:
             # A first event without an id would erase the browser's position.
             yield (f"id: {last_id}\n" if last_id else "") + "retry: 3000\n\n"
             while loop.time() < end_s:
-                began_s, failure, topic = loop.time(), tail.trouble, page.topic()
+                failure, topic = tail.trouble, page.topic()
                 topic_id = topic_id or topic.topic_id.hex()
                 if topic_id != topic.topic_id.hex():  # the positions belong to the former topic
                     raise NotFoundError(_REPLACED)
-                if records := await tail.poll(page.reader, topic):
-                    lines = await rows(page, topic.name, search.text, records)
+                async with console.read_slots["live"]:
+                    began_s = loop.time()
+                    records = await tail.poll(page.reader, topic)
+                    lines = await rows(page, topic.name, search.text, records) if records else []
+                    del records  # a stalled browser must not keep them
+                if lines:
                     page.now_ms = page.broker.node.clock_ms()
                     text = await console.render("rows", page, {"records": lines, "opened": ""})
                     reported_s, event_id = loop.time(), tail.place
