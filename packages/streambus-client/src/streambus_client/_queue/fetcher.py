@@ -185,7 +185,8 @@ class QueueFetcher:
         for fetch in filter(None, (each.fetch for each in backlogs)):
             assert isinstance(fetch.request, QueueFetchRequest)
             is_on_time = now < fetch.sent_at + HOLD_S + self.round_trip_s()
-            wanted -= fetch.request.records_max if is_on_time else 0
+            if is_on_time:  # a leader keeps its turn during a probe
+                wanted -= fetch.request.records_max or share
         for leader in sorted(usable, key=attrgetter("started_at")):
             if (
                 wanted > 0
