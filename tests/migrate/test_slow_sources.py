@@ -20,7 +20,7 @@ from streambus_protocol import kafka
 from streambus_protocol.kafka.messages.api_versions import ApiVersion, ApiVersionsResponse
 from streambus_protocol.kafka.messages.fetch import FetchRequest, FetchResponse
 from tests.migrate.cluster import MigrationRunner
-from tests.migrate.real.slow_link import delaying_proxy
+from tests.support.line import Line
 from tests.support.ports import free_ports
 
 
@@ -106,14 +106,16 @@ def test_an_unencoded_password_in_a_url_is_refused_and_not_shown(login):
 
 
 def test_plan_and_users_continue_after_unanswered_requests(tmp_path, target):
-    describe_log_dirs, describe_scram_users = 35, 50
+    unanswered = 35, 50  # DescribeLogDirs, DescribeUserScramCredentials
     front, back = free_ports(2)
     address = f"127.0.0.1:{front}"
     with (
         EmbeddedBroker(kafka_listen=f"127.0.0.1:{back}", kafka_advertise=address) as source,
-        delaying_proxy(front, back, unanswered=(describe_log_dirs, describe_scram_users)),
+        Line(rtt_ms=100) as line,
         Admin(source.address) as admin,
     ):
+        line.proxy(source.kafka_address, front)
+        line.drops = lambda data: int.from_bytes(data[4:6]) in unanswered
         admin.create_topic("t")
         move = MigrationRunner(tmp_path, address, target.address)
         said = move.make_plan()

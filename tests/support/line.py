@@ -15,7 +15,7 @@ _BURST_S = 0.02  # lets a line catch up after a late timer
 
 
 class Line:
-    """A lossless line; use it in a ``with`` block. Its attributes may change at any time.
+    """A line; use it in a ``with`` block. Its attributes may change at any time.
 
     Attributes:
         rtt_ms: The round-trip time.
@@ -24,11 +24,13 @@ class Line:
         silent: The proxies' addresses that carry nothing, and send no reset either.
         targets: The address behind each proxy's address.
         carried: The bytes so far, by direction: ``up`` is towards the server, ``down`` is back.
+        drops: Decides whether a piece that a client has sent is discarded.
     """
 
     def __init__(self, rtt_ms=0.0, mbit=None):
         self.rtt_ms, self.mbit = rtt_ms, mbit
         self.silent, self.targets, self.carried = set(), {}, Counter()
+        self.drops = lambda _: False
         self._is_narrow = mbit is not None
         self._free_at = {"up": 0.0, "down": 0.0}
         self._tasks = set()
@@ -47,10 +49,11 @@ class Line:
         self._loop.close()
         self._listeners.close()
 
-    def proxy(self, target):
+    def proxy(self, target, port=0):
         """Open a proxy to an address, and return the proxy's address."""
         listener = self._listeners.enter_context(self._socket())
-        listener.bind(("127.0.0.1", 0))
+        listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, bool(port))  # see `free_ports`
+        listener.bind(("127.0.0.1", port))
         listener.listen(512)
         address = f"127.0.0.1:{listener.getsockname()[1]}"
         self.targets[address] = target
@@ -116,6 +119,8 @@ class Line:
             with suppress(OSError):
                 data = await loop.sock_recv(source, 8192 if self.mbit else 1 << 18)
             await self._wait_while_silent(address)
+            if data and direction == "up" and self.drops(data):
+                continue
             self.carried[direction] += len(data)
             if mbit := self.mbit:
                 begins = max(self._free_at[direction], loop.time() - _BURST_S)

@@ -14,12 +14,23 @@ import pytest
 from streambus_broker import EmbeddedBroker
 from streambus_client import AsyncConsumer, AsyncProducer, Consumer, Producer
 from streambus_client.errors import ClientClosedError
-from tests.client.slow_link import slow_link
+from tests.support.line import Line
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable
 
 BACKENDS = ["asyncio", "trio"]
+
+
+@pytest.fixture
+def distant():
+    """A broker, and the address of its second listener, which is 40 ms away."""
+    with Line(rtt_ms=40) as line:
+        link = line.proxy("")
+        far = {"listeners": "far://127.0.0.1:0", "advertised_listeners": f"far://{link}"}
+        with EmbeddedBroker(auto_create_topics=True, **far) as broker:
+            line.targets[link] = broker.listener_addresses["far"]
+            yield broker, link
 
 
 def test_a_fixture_may_open_and_close_in_different_tasks(
@@ -127,12 +138,10 @@ def test_background_failure_cancels_no_caller(
 
 
 @pytest.mark.parametrize("backend", BACKENDS)
-def test_timeouts_below_round_trip_time_still_make_progress(
-    backend: str, address: str, new_topic: Callable[..., str]
-) -> None:
+def test_timeouts_below_round_trip_time_still_make_progress(backend: str, distant) -> None:
     """A request in flight continues when its caller is cancelled, and no record is lost."""
-    topic = new_topic()
-    with Producer(address) as writer:
+    (broker, link), topic = distant, "t"
+    with Producer(broker.address) as writer:
         for number in range(20):
             writer.send(topic, b"%d" % number)
 
@@ -156,11 +165,10 @@ def test_timeouts_below_round_trip_time_still_make_progress(
                     with anyio.move_on_after(0.06):
                         offset = (await producer.send(topic, b"")).offset
 
-    with slow_link(address, 0.02) as link:
-        anyio.run(main, link, backend=backend)
+    anyio.run(main, link, backend=backend)
 
 
-def test_member_resumes_with_timeouts_below_round_trip_time() -> None:
+def test_member_resumes_with_timeouts_below_round_trip_time(distant) -> None:
     """The member must look up the leader and validate the group's position against the log."""
 
     async def main(link: str) -> None:
@@ -172,16 +180,15 @@ def test_member_resumes_with_timeouts_below_round_trip_time() -> None:
                         records = await consumer.poll()
             assert [record.value for record in records] == [b"1"]
 
-    with EmbeddedBroker(auto_create_topics=True) as broker:
-        with Producer(broker.address) as producer:
-            for value in (b"0", b"1"):
-                producer.send("t", value)
-        with Consumer(broker.address, "t", group="g", start="earliest") as first:
-            assert first.poll(1, timeout=30)
-            first.commit()
-        broker.restart()  # a new leader epoch
-        with slow_link(broker.address, 0.02) as link:
-            anyio.run(main, link)
+    broker, link = distant
+    with Producer(broker.address) as producer:
+        for value in (b"0", b"1"):
+            producer.send("t", value)
+    with Consumer(broker.address, "t", group="g", start="earliest") as first:
+        assert first.poll(1, timeout=30)
+        first.commit()
+    broker.restart()  # a new leader epoch
+    anyio.run(main, link)
 
 
 def test_event_loop_shutdown_reports_lost_records(

@@ -19,8 +19,8 @@ from tests.migrate.real.programs import (
     producer_of,
 )
 from tests.migrate.real.rehearsal import rehearse
-from tests.migrate.real.slow_link import delaying_proxy
 from tests.support.kafka import KafkaBroker
+from tests.support.line import Line
 from tests.support.ports import free_ports
 from tests.support.waiting import wait_until
 
@@ -83,8 +83,9 @@ def test_remote_tls_sasl_source_migrates_until_password_expires(
     )
     with (
         KafkaBroker(tmp_path, _SECURED.format(near=near, far=far), version) as kafka,
-        delaying_proxy(far, near),
+        Line(rtt_ms=100, mbit=10) as line,
     ):
+        line.proxy(f"127.0.0.1:{near}", far)
         set_password(kafka.address, b"secret")
         rules = [
             confluent_admin.AclBinding("TOPIC", "t", "LITERAL", f"User:{user}", "*", "READ", kind)
