@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import struct
 import threading
+from contextlib import ExitStack
 from typing import TYPE_CHECKING
 
 from streambus_broker.embedded import EmbeddedBroker
@@ -30,10 +31,13 @@ def test_client_that_reads_no_responses_stays_paused(tmp_path: Path) -> None:
         greedy.create_topic("t")
         wait_until(lambda: not greedy.produce("t", bytes(900_000)).error)
         fetch = greedy.encode(FetchRequest(0, 1, MIB, (FetchPartition("t", 0, 0, -1, MIB),)))
-        with RawClient(running.address) as hog:
+        with RawClient(running.address) as hog, ExitStack() as stack:
             (hogging,) = server.connections.keys() - {connection}
             hog.socket.sendall(struct.pack(">IHBBI", 8 * MIB, 2, 0, 0, 1) + bytes(MIB))
             wait_until(lambda: server.held_bytes > MIB)
+            second = stack.enter_context(RawClient(running.address))  # lets no small frame pass
+            second.socket.sendall(struct.pack(">IHBBI", 8 * MIB, 2, 0, 0, 1) + bytes(140_000))
+            wait_until(lambda: server.reading_paused)
             greedy.socket.sendall(fetch * FETCHES + fetch[:5])
             wait_until(lambda: connection.is_write_paused)
             assert server.is_over_budget(connection)

@@ -10,12 +10,13 @@ from streambus_broker.errors import AddressInUseError
 _BACKLOG = 128
 
 
-def bind(address: str, setting: str) -> tuple[socket.socket, str]:
+def bind(address: str, setting: str, others: tuple[str, ...] = ()) -> tuple[socket.socket, str]:
     """Bind and listen; clients that come before the server is ready wait in the backlog.
 
     Args:
         address: ``host:port``; port 0 picks a free port.
         setting: The name of the address's setting, for the error message.
+        others: The broker's addresses. ``[::]`` leaves IPv4 to one of them with the same port.
 
     Returns:
         The socket and the address as bound.
@@ -24,10 +25,13 @@ def bind(address: str, setting: str) -> tuple[socket.socket, str]:
         AddressInUseError: The address cannot be bound.
     """
     host, port = split_address(address)
-    family = socket.AF_INET6 if ":" in host else socket.AF_INET
+    family = socket.AF_INET6 if ":" in host or _has_only_ipv6(host) else socket.AF_INET
     listener = socket.socket(family, socket.SOCK_STREAM)
     try:
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        same_port = {each for each in others if port and each.endswith(f":{port}")}
+        if family == socket.AF_INET6 and same_port - {address}:
+            listener.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
         listener.bind((host, port))
         listener.listen(_BACKLOG)
     except OSError as exc:
@@ -35,3 +39,10 @@ def bind(address: str, setting: str) -> tuple[socket.socket, str]:
         raise AddressInUseError(address, setting, exc.strerror or str(exc)) from exc
     listener.setblocking(False)
     return listener, join_address(host, listener.getsockname()[1])
+
+
+def _has_only_ipv6(host: str) -> bool:
+    try:  # bytes, because a string would import the IDNA codec
+        return all(each[0] == socket.AF_INET6 for each in socket.getaddrinfo(host.encode(), None))
+    except OSError:
+        return False  # binding reports it

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from itertools import islice
+from itertools import accumulate, islice
 from typing import TYPE_CHECKING, Any, Protocol, cast
 
 from streambus_broker.clocks import perf_counter_ns
@@ -39,6 +39,7 @@ _SWEEP_SLICE = 500
 _FLUSH_BYTES = 256 * 1024
 _BACKLOG_MAX = 1024
 _REFUSALS_QUIET_TICKS = 60
+_EXEMPT_FRAMES_MAX = 16
 
 
 class Port(Protocol):
@@ -126,6 +127,7 @@ class DataServer:
         self._ports: list[Port] = []
         self._partial_frames: dict[Connection, int] = {}  # the oldest unfinished frame first
         self._over_budget: dict[Connection, None] = {}
+        self._progress_tick = 0  # when a frame that is being read last restarted its timeout
         self._task_counts: Counter[Connection] = Counter()
         self._closed_with_tasks: set[Connection] = set()  # closed, but still counted by `admission`
 
@@ -175,7 +177,8 @@ class DataServer:
         if self.credentials is not None:
             from streambus_broker.network.secure_port import SecurePort  # ssl is slow to import
 
-            listener, bound = bind(address, key)
+            others = (*self._config.listen_addresses().values(), self._config.kafka_listen)
+            listener, bound = bind(address, key, others)
             timeout_s = self._config.handshake_timeout_ms / 1000
             self._ports.append(
                 SecurePort(
@@ -473,16 +476,21 @@ class DataServer:
             self.reading_paused += 1
             self._over_budget[connection] = None
             connection.transport.pause_reading()
+        elif connection.frame_began_tick > self._progress_tick:
+            self._progress_tick = connection.frame_began_tick
 
     def _exempt(self) -> list[Connection]:
-        """The connection that reads on beyond the budget, if any.
+        """The connections that read on beyond the budget.
 
-        Memory is freed only after a frame is complete, so the oldest frame continues. It waits too
-        while complete frames fill half of the budget: decoding them will free memory.
+        Memory is freed only after a frame is complete, so the oldest frame continues. So do the
+        next ones, within an eighth of the budget, because the oldest may come over a slow line. All
+        wait while complete frames fill half of the budget: decoding them will free memory.
         """
-        if 2 * self._decoding_bytes > self.memory.request_bytes_max:
+        budget_bytes, frames = self.memory.request_bytes_max, self._partial_frames
+        if 2 * self._decoding_bytes > budget_bytes:
             return []
-        return list(islice(self._partial_frames, 1))
+        totals = accumulate(islice(frames.values(), 1, _EXEMPT_FRAMES_MAX))
+        return list(islice(frames, 1 + sum(each <= budget_bytes // 8 for each in totals)))
 
     def decoding_started(self, size_bytes: int) -> None:
         """Account for a frame that waits for the worker thread; `decoding_ended` has to follow."""
@@ -517,10 +525,20 @@ class DataServer:
             self._partial_frames[connection] = self._partial_frames.pop(connection)
             self._resume()
 
+    def _extend_timeouts(self, connection: Connection) -> None:
+        """Credit a frame that waits for memory with the progress of the frames before it.
+
+        If those all stall, it expires with them. Otherwise many lost clients would each block the
+        budget for a whole timeout, one after another.
+        """
+        connection.last_active_tick = self.tick
+        if connection.frame_began_tick >= 0:
+            connection.frame_began_tick = max(connection.frame_began_tick, self._progress_tick)
+
     def _resume(self) -> None:
         """Resume all paused connections if the memory budget allows.
 
-        Otherwise resume only the connection with the oldest incomplete frame.
+        Otherwise resume only the connections with the oldest incomplete frames.
         """
         if self._over_budget:
             has_room = self.held_bytes <= self.memory.request_bytes_max
@@ -597,6 +615,8 @@ class DataServer:
                 connection.last_active_tick = tick
             if connection.is_held or awaits_decoder or (is_sending and connection.is_write_paused):
                 self._reset_timeouts(connection)
+            elif self.is_over_budget(connection):
+                self._extend_timeouts(connection)
             began = connection.frame_began_tick
             if connection.ready and tick >= connection.expiry_tick:
                 if not connection.has_session:
