@@ -9,6 +9,7 @@ import pytest
 from streambus_broker import EmbeddedBroker
 from streambus_broker.controller.commands import LEVEL_MAX
 from streambus_broker.demo.cluster import ClusterProcesses, local_addresses
+from streambus_broker.testing import SimulatedCluster
 from streambus_client import Admin, AsyncAdmin, Producer
 from streambus_client.errors import ClientError
 from streambus_protocol import (
@@ -191,3 +192,41 @@ def test_listeners_added_during_an_upgrade_are_registered_once_it_is_final(tmp_p
             "    print([producer.send('t', b'x', partition=n).offset for n in range(3)])"
         )
         assert subprocess.check_output([*earlier, "python", "-c", program]) == b"[0, 0, 0]\n"
+
+
+class Replicating(SimulatedCluster):
+    """Brokers with an inter-broker listener on ``port``. Those after the founders join."""
+
+    def __init__(self, founders):
+        super().__init__(1)
+        self.port, self._founders = 7001, self._voters.split(",")[:founders]
+
+    async def _serve(self, machine, random):
+        joins = machine.node_id > len(self._founders)
+        self._voters = "" if joins else ",".join(self._founders)
+        self._settings = {
+            "join": self.address.split(",")[0] if joins else "",
+            "listeners": f"peers://{machine.name}:{self.port}",
+            "inter_broker_listener": "peers",
+        }
+        await super()._serve(machine, random)
+
+
+@pytest.mark.parametrize("founders", [1, 3])
+@pytest.mark.parametrize(("restarted", "port"), [((1,), 7001), ((1, 2, 3), 7002)])
+def test_raft_returns_to_the_inter_broker_listener_even_if_that_moved(founders, restarted, port):
+    simulated = Replicating(founders)
+
+    async def program():
+        await asyncio.sleep(6)
+        simulated.port = port
+        for node in restarted:
+            simulated.kill(node)
+            simulated.start(node)
+        await simulated.ready()
+        await asyncio.sleep(6)
+        for node, machine in simulated.machines.items():
+            transport = machine.broker.quorum.transport
+            assert {transport.address_of(peer)[1] for peer in {1, 2, 3} - {node}} == {port}
+
+    simulated.run(program, limit_s=100)

@@ -103,6 +103,16 @@ class BrokerRecord(NamedTuple):
             return self.kafka_host, self.kafka_port
         return None
 
+    def peer_addresses(self, configured: tuple[str, int] | None) -> list[tuple[str, int]]:
+        """Where other brokers may find this broker, best first.
+
+        ``configured`` is its address in ``voters``. That comes first only if it belongs to none of
+        the registered listeners, which suggests that the broker has moved.
+        """
+        moved = None if configured in [each[1:3] for each in self.listeners] else configured
+        known = moved, (self.host, self.port), configured, self.address(DEFAULT)
+        return list(dict.fromkeys(filter(None, known)))
+
     def row(self) -> list[Any]:
         """Encode the record as a list for msgpack."""
         row = list(self)

@@ -225,6 +225,7 @@ class MetadataQuorum:
         self._shared_timeout = SharedTimeout(_RESPONSE_TIMEOUT_S)
         self._committed_s = -math.inf  # when a proposal of this broker was last committed
         self._configured_addresses = origin.addresses
+        self._dialed_epochs: dict[int, int] = {}  # the registration whose best address was tried
         for member, address in origin.addresses.items():
             self.transport.set_peer(member, address)
         config = Config(
@@ -596,25 +597,23 @@ class MetadataQuorum:
     def update_peer_addresses(self) -> None:
         """Connect to every broker at its registered address, and drop removed brokers.
 
-        A broker may have moved since it registered. An address from the local settings is used
-        until that broker registers again. If the configured address is unreachable, connection
-        attempts alternate between the configured and the registered address.
+        A broker may have moved since it registered. Until it registers again, failing connection
+        attempts rotate through its known addresses.
         """
         for broker in self.state.brokers.values():
             if broker.epoch < self.transport.learned_epoch(broker.broker_id):
                 continue  # another broker has reported a later registration
-            is_new = broker.epoch > self.machine.replay_end_index
-            configured, registered = (
-                self._configured_addresses.get(broker.broker_id),
-                (broker.host, broker.port),
-            )
-            if is_new or configured is None:
-                self.transport.set_peer(broker.broker_id, registered)
-            elif broker.broker_id in self.transport.problems:
-                failing = self.transport.address_of(broker.broker_id)
-                self.transport.set_peer(
-                    broker.broker_id, registered if failing == configured else configured
-                )
+            peer, is_new = broker.broker_id, broker.epoch > self.machine.replay_end_index
+            known = broker.peer_addresses(self._configured_addresses.get(peer))
+            current = self.transport.address_of(peer)
+            if is_new or len(known) == 1:
+                self.transport.set_peer(peer, (broker.host, broker.port))
+            elif broker.listeners and self._dialed_epochs.get(peer) != broker.epoch:
+                self._dialed_epochs[peer] = broker.epoch
+                self.transport.set_peer(peer, known[0])
+            elif peer in self.transport.problems:
+                following = known.index(current) + 1 if current in known else 0
+                self.transport.set_peer(peer, known[following % len(known)])
         for removed in votes.departed_brokers(self.state, self.membership):
             self.transport.remove_peer(removed)
 
