@@ -6,6 +6,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from streambus_broker.config.addresses import join_address
 from streambus_broker.security.local_check import CheckResult, check_backup
 from streambus_client import Admin
 from streambus_client.errors import ClientError
@@ -42,7 +43,7 @@ def check_cluster(servers: str, security: Security, timeout_s: float) -> Iterato
     if backup_url.startswith("file://"):
         yield from check_backup(Path(backup_url.removeprefix("file://")))
     for broker in brokers:
-        address = f"{broker.host}:{broker.port}"
+        address = join_address(broker.host, broker.port)
         problem = "allows anonymous clients full access: restart it without --security-optional"
         yield CheckResult(
             f"broker {broker.node_id}", "", address, problem if _allows_anonymous(address) else ""

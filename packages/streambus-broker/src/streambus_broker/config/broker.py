@@ -604,8 +604,7 @@ class BrokerConfig(ConfigAliases):
             "inter_broker_listener": [self.inter_broker_listener.lower() or DEFAULT],
             "sasl_plaintext_listeners": parse_names(self.sasl_plaintext_listeners),
         }
-        problems = [*unknown_names(listeners, used), *shared_addresses("listeners", listeners)]
-        return problems or [*shared_addresses("advertised_listeners", self.advertised_addresses())]
+        return [*unknown_names(listeners, used), *shared_addresses(listeners)]
 
     def listen_addresses(self) -> dict[str, str]:
         """Return the addresses of ``listen`` and ``listeners``, by listener name."""

@@ -82,11 +82,13 @@ def unknown_names(listeners: dict[str, str], used: dict[str, list[str]]) -> Iter
                 yield SettingError(key, name, "is not a listener of this broker", remedy)
 
 
-def shared_addresses(key: str, listeners: dict[str, str]) -> Iterator[SettingError]:
-    """Report listeners with the same address: their clients could not be told apart."""
+def shared_addresses(listeners: dict[str, str]) -> Iterator[SettingError]:
+    """Report listeners that bind the same address. They may advertise the same one, as in Kafka."""
     owners: dict[tuple[str, int], str] = {}
     for name, text in listeners.items():
         address = split_address(text.lower())
         if address[1] and owners.setdefault(address, name) != name:
             problem = f"is the address of both {owners[address]} and {name}"
-            yield SettingError(key, text, problem, "give each listener an address of its own")
+            yield SettingError(
+                "listeners", text, problem, "give each listener an address of its own"
+            )

@@ -81,9 +81,14 @@ class Acl(NamedTuple):
 def _network(text: str) -> IPv4Network | IPv6Network | None:
     """Parse an address or a CIDR range; an IPv4-mapped address counts as IPv4."""
     try:
-        return ip_network(text.removeprefix("::ffff:").partition("%")[0], strict=False)
+        # Ranges must stay valid or invalid as in earlier releases, which apply the same commands.
+        plain = text.removeprefix("::ffff:") if "/" in text else text
+        network = ip_network(plain.partition("%")[0], strict=False)
     except ValueError:
         return None
+    if isinstance(network, IPv6Network) and (mapped := network.network_address.ipv4_mapped):
+        return IPv4Network((mapped, network.prefixlen - 96))
+    return network
 
 
 def check_acls(acls: Iterable[Acl], level: int) -> None:

@@ -17,6 +17,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from streambus_broker.config.addresses import join_address
 from streambus_broker.config.topics import MOVED_TO
 from streambus_broker.controller.commands import SetLink
 from streambus_broker.controller.link_records import (
@@ -35,7 +36,7 @@ from streambus_broker.links.local import await_all
 from streambus_broker.links.offsets import clamp_offset
 from streambus_broker.links.planner import MISSING_TOPIC_MESSAGE, plan
 from streambus_broker.links.queues import DEAD_LETTER_TOPIC, limit_offsets
-from streambus_broker.links.source import RETRIABLE_ERRORS, TIMEOUT_S, format_address
+from streambus_broker.links.source import RETRIABLE_ERRORS, TIMEOUT_S
 from streambus_protocol import (
     COORDINATION_TOPIC,
     AlterTopicsRequest,
@@ -252,9 +253,7 @@ class Reconciliation:
         self, client: AsyncLinkClient, topics: Sequence[SourceTopic]
     ) -> None:
         """Make the source refuse producers, and tell them where the topics have moved."""
-        here = (
-            f"{format_address(*self._node.advertised)} (id {self._node.state.cluster.cluster_id})"
-        )
+        here = f"{join_address(*self._node.advertised)} (id {self._node.state.cluster.cluster_id})"
         settings: dict[str, str | None] = {"importing": "true", "imported_from": MOVED_TO + here}
         changes = tuple(TopicAlteration(each.name, -1, settings) for each in topics)
         request = AlterTopicsRequest(changes, int(TIMEOUT_S * 1000), validate_only=False)

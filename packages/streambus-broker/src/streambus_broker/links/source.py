@@ -11,6 +11,7 @@ import contextlib
 import os
 from typing import TYPE_CHECKING
 
+from streambus_broker.config.addresses import join_address
 from streambus_broker.errors import RefusedError, UncertainError
 from streambus_broker.network.peers import PeerError
 from streambus_client import AsyncLinkClient, ClientError, Security
@@ -60,11 +61,6 @@ def profile_file_times(node: Node, link: LinkRecord) -> dict[str, int]:
     return {}
 
 
-def format_address(host: str, port: int) -> str:
-    """Format an address as ``host:port``, with brackets for IPv6."""
-    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
-
-
 class SourceMetadata:
     """The source's response to LINK_TOPICS, arranged for look-ups.
 
@@ -78,7 +74,7 @@ class SourceMetadata:
     def __init__(self, response: LinkTopicsResponse) -> None:
         self.topics = {each.name: each for each in response.topics}
         self.addresses = {
-            one.broker_id: format_address(one.host, one.port) for one in response.brokers
+            one.broker_id: join_address(one.host, one.port) for one in response.brokers
         }
         self.coordinators = response.coordinators
 

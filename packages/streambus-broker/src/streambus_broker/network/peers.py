@@ -14,6 +14,7 @@ import socket
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from streambus_broker._version import __version__
+from streambus_broker.config.addresses import join_address
 from streambus_broker.errors import BrokerError
 from streambus_broker.network.lineage import is_successor
 from streambus_broker.security.principal import BROKER, principal_of
@@ -357,7 +358,7 @@ async def _connect_any(
         addresses = await _resolve_host(host, port)
     except OSError as exc:  # includes TimeoutError
         reason = str(exc) or f"its name was not resolved in {_RESOLVE_TIMEOUT_S:g} s"
-        raise PeerError(f"{host}:{port} cannot be reached: {reason}") from exc
+        raise PeerError(f"{join_address(host, port)} cannot be reached: {reason}") from exc
     reason = ""
     for address in addresses:
         try:
@@ -367,7 +368,7 @@ async def _connect_any(
             continue
         except OSError as exc:
             reason = str(exc) or f"no response in {timeout_s:g} s"
-    problem = f"{host}:{port} cannot be reached: {reason or 'connection refused'}"
+    problem = f"{join_address(host, port)} cannot be reached: {reason or 'connection refused'}"
     raise PeerError(problem, refused=not reason)
 
 
@@ -423,12 +424,13 @@ async def connect(
         try:
             await peer.handshake(cluster_id or None, timeout_s)
         except PeerError as exc:
-            raise type(exc)(f"{host}:{port}: {exc}", exc.code) from exc
+            raise type(exc)(f"{join_address(host, port)}: {exc}", exc.code) from exc
         if expect is not None and peer.broker_id != expect:
-            raise PeerError(f"{host}:{port} is broker {peer.broker_id}, not {expect}")
+            raise PeerError(f"{join_address(host, port)} is broker {peer.broker_id}, not {expect}")
         if cluster_id and peer.cluster_id and peer.cluster_id != cluster_id:
             raise PeerError(
-                f"{host}:{port} belongs to cluster {peer.cluster_id}, not {cluster_id}",
+                f"{join_address(host, port)} belongs to cluster {peer.cluster_id},"
+                f" not {cluster_id}",
                 ErrorCode.WRONG_CLUSTER,
             )
     except BaseException:

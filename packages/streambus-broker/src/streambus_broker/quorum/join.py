@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 from typing import TYPE_CHECKING
 
-from streambus_broker.config.addresses import parse_voters, split_address
+from streambus_broker.config.addresses import join_address, parse_voters, split_address
 from streambus_broker.network.lineage import is_recovered
 from streambus_broker.network.peers import PeerError
 from streambus_broker.quorum.bootstrap import JOIN_TIMEOUT_S, JoinError, query_member
@@ -110,7 +110,7 @@ async def _request_join(
     async with query_member(address, node.server.credentials) as (link, found):
         if found.raft_group != quorum.name:
             foreign = JoinError(
-                f"{address[0]}:{address[1]}",
+                join_address(*address),
                 f"it is cluster {found.cluster_id!r}, and data directory"
                 f" {node.config.data_dir} belongs to another one; join that one, or choose an"
                 " empty directory",

@@ -6,6 +6,7 @@ from functools import cache
 from typing import TYPE_CHECKING, Any
 
 from streambus_broker._version import COMMIT, __version__
+from streambus_broker.config.addresses import join_address
 from streambus_broker.config.listeners import DEFAULT
 from streambus_broker.controller.describe import placement_key
 from streambus_broker.controller.election import min_in_sync_of
@@ -152,7 +153,7 @@ class StatusReporter:
             if address is None:
                 continue
             if transport.is_other_cluster[peer]:
-                yield BrokerCondition("second_cluster", f"{address[0]}:{address[1]}", (), peer)
+                yield BrokerCondition("second_cluster", join_address(*address), (), peer)
             else:
                 yield BrokerCondition("brokers_disconnected", f"broker {peer}: {problem}", (), peer)
 

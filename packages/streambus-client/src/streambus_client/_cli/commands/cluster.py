@@ -7,6 +7,7 @@ from typing import Annotated
 import typer
 
 from streambus_client import Admin, ClusterMember, ReplicaMove, TopicPartition
+from streambus_client._addresses import Address
 from streambus_client._admin.cluster import MemberAction
 from streambus_client._cli import _cluster_health as checking
 from streambus_client._cli._admin import open_admin
@@ -106,7 +107,8 @@ def member_rows(members: Iterable[ClusterMember]) -> list[dict[str, object]]:
     return drop_empty_columns(
         [
             {
-                "node": each.node_id, "address": f"{each.host}:{each.port}", "rack": each.rack,
+                "node": each.node_id, "address": str(Address(each.host, each.port)),
+                "rack": each.rack,
                 "host": each.host_id, "state": each.state, "role": each.role,
                 "leads": each.leaders, "holds": each.replicas,
                 "behind": each.metadata_lag if each.metadata_lag > 0 else None,

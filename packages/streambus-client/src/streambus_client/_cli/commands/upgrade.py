@@ -8,6 +8,7 @@ from typing import Annotated
 import typer
 
 from streambus_client import Admin, ClusterDescription, ClusterMember
+from streambus_client._addresses import Address
 from streambus_client._cli._admin import open_admin
 from streambus_client._cli._options import (
     DEFAULT_BROKERS,
@@ -165,7 +166,8 @@ def upgrade(
             cluster = admin.describe_cluster()
     rows = [
         {
-            "node": each.node_id, "address": f"{each.host}:{each.port}", "state": each.state,
+            "node": each.node_id, "address": str(Address(each.host, each.port)),
+            "state": each.state,
             "release": releases.get(each.node_id) or None,
             "levels": f"{each.level_min} to {each.level_max}" if each.level_max > 0 else None,
             "commit": commits.get(each.node_id) or None,
