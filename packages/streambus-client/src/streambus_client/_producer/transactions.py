@@ -19,7 +19,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 from dataclasses import replace
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 from streambus_client._network.operations import (
     NO_RESPONSE,
@@ -53,7 +53,6 @@ from streambus_protocol import (
 )
 
 if TYPE_CHECKING:
-    from streambus_client._consumer.membership import Membership
     from streambus_client._options import ProducerOptions
     from streambus_client._producer.core import ProducerCore
     from streambus_protocol import ClaimOffset
@@ -75,6 +74,14 @@ coordinator lets it time out.
 _MEMBERS_MAX = 1000
 """How many members' producer ids are kept for reuse."""
 _TRANSACTIONAL = int(BatchFlags.TRANSACTIONAL)
+
+
+class Membership(Protocol):
+    """The part of a consumer's group membership that its transactions read."""
+
+    group: str
+    member_id: str
+    joined: bool
 
 
 class ConsumedOffsets(NamedTuple):
