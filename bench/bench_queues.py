@@ -1,4 +1,4 @@
-"""``hatch run bench queues``: queues, compared with Kafka's share groups and NATS JetStream.
+"""``hatch run bench queues``: queues, compared with Kafka's share groups, JetStream and Celery.
 
 The method is described in docs/benchmarks/queues.md.
 """
@@ -10,7 +10,7 @@ import sys
 import time
 from dataclasses import replace
 
-from bench.queues import speed, waiting
+from bench.queues import speed, waiting, workers
 from bench.queues.servers import Servers
 from bench.report import Report
 from tests.support.kafka import KafkaMissingError
@@ -22,6 +22,7 @@ PARTS = {
     "order": speed.order,
     "memory": waiting.memory,
     "lateness": waiting.lateness,
+    "worker": workers.beside_celery,
 }
 
 
