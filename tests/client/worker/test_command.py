@@ -18,7 +18,8 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from streambus_client import Admin, Producer, QueueConsumer, Retry, dead_letter_origin
 from tests.client.worker import jobs
-from tests.support.command_line import streambus
+from tests.security.secured_site import running_site
+from tests.support.command_line import end, start, streambus
 from tests.support.ports import free_ports
 from tests.support.waiting import wait_until
 
@@ -231,6 +232,31 @@ def test_typed_async_handler_keeps_one_running_loop(site, kind):
     assert [(each.attempt, each.detail) for each in site.calls(2)] == [(1, 1), (2, 1)]
     wait_until((site.folder / "tea").exists)
     stop(worker)
+
+
+def test_parent_and_child_log_in_with_the_profile(tmp_path, monkeypatch):
+    shutil.copy(jobs.__file__, tmp_path)
+    monkeypatch.chdir(tmp_path)
+    with running_site(tmp_path) as secured:
+        address = secured.broker.address
+        secured.admin.create_queue("mail", "jobs", retry=Retry(2, wait_ms=10))
+        secured.producer.send(jobs.orders, jobs.Order("tea"))
+        monkeypatch.setenv("STREAMBUS_PROFILE", str(next(tmp_path.rglob("user-admin"))))
+        for line in (
+            "user add ann --profile ann/",
+            "grant ann read jobs",
+            "grant ann read group:mail",
+        ):
+            assert streambus(*line.split(), address=address).returncode == 0
+        monkeypatch.setenv("STREAMBUS_PROFILE", "ann/")
+        command = "worker", "jobs:handle_order", "--topic=jobs:orders", "--processes=1", "--queue"
+        assert end(start(*command, "forbidden", address=address)).returncode == 4
+        worker = start(*command, "mail", address=address)
+        try:
+            wait_until((tmp_path / "tea").exists, "the job", 60)
+        finally:
+            worker.terminate()
+            assert end(worker).returncode == 0
 
 
 def test_handler_that_cannot_be_imported_takes_no_job(site):

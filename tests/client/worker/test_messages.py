@@ -1,6 +1,5 @@
 """The copy of a child's exception must lead to the same decisions as the original."""
 
-
 from streambus_client import GiveUp, Record, Retry, RetryAfter, errors
 from streambus_client._group.causes import cause_of
 from streambus_client._group.health import describe_error

@@ -95,7 +95,7 @@ class Failure(NamedTuple):
 
     def to_error(self) -> Exception:
         """Build an exception that the consumers treat like the original."""
-        kind = _copy_class(self.base, self.name)
+        kind = _copy_class(self.base, self.name)  # type: ignore[arg-type]  # classes are hashable
         members = [each.to_error() for each in self.members]
         error: Exception = kind(self.message, members) if members else self.base.__new__(kind)
         vars(error).update(self.attributes, child_failure=self)

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
 _log = logging.getLogger("streambus_client")
 _CHECK_S = 0.1
-START_ATTEMPTS = 3
+_START_ATTEMPTS = 3
 """A replacement may fail by chance, for example if the system kills it during its imports."""
 
 
@@ -179,7 +179,7 @@ class Pool:
             except (StartError, OSError) as error:
                 failures += 1
                 problem = f"cannot start {self._setup.handler}: {error}"
-                if failures == START_ATTEMPTS or not self._has_started:
+                if failures == _START_ATTEMPTS or not self._has_started:
                     self.failure = self.failure or StartError(problem)
                     self._changed.set()
                     self._on_failure()

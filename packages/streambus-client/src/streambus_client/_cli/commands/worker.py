@@ -18,7 +18,7 @@ from streambus_client._cli._runner import ExitCode, print_message
 from streambus_client._group.options import WORKERS_MAX
 from streambus_client._worker.limits import Limits
 from streambus_client._worker.messages import Setup
-from streambus_client._worker.pool import START_ATTEMPTS, StartError
+from streambus_client._worker.pool import StartError
 from streambus_client._worker.service import Service, is_expected, log_to_stderr
 from streambus_client.errors import ClientError
 from streambus_client.inputs import options
@@ -116,8 +116,8 @@ def worker(
     client: dict[str, Any] = {
         "client_id": "streambus-worker",
         "security": profile(),
-        # The pool enforces the time limit, which excludes a job's wait for a new child.
-        "handler_timeout_ms": (time_limit + START_ATTEMPTS * (start_timeout + 10)) * 1000,
+        # The pool limits each call. This limit would include waits for a child, and bisection.
+        "handler_timeout_ms": math.inf,
     }
     connect: Any
     if queue is None:
