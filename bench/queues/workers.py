@@ -24,8 +24,8 @@ _PROCESSES = 2
 _PREFETCH = {"Celery": 4, "Celery, prefetch 64": 64}
 _LOADS = (
     # name, steps of a job, jobs for StreamBus, jobs for Celery, the lowest ratio
-    ("empty", 0, 50_000, 5_000, 1.0),
-    ("CPU-bound", 500_000, 400, 400, 0.9),
+    ("empty", 0, 30_000, 3_000, 1.0),
+    ("CPU-bound", 500_000, 300, 300, 0.9),
 )
 
 

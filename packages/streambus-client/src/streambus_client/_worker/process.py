@@ -149,7 +149,7 @@ async def spawn() -> AsyncIterator[ChildProcess]:
             *(sys.executable, "-c", program),
             stdin=asyncio.subprocess.DEVNULL,
             pass_fds=(channel_fd, lifeline_fd),
-            start_new_session=True,
+            process_group=0,
         )
         theirs.close()
         child = ChildProcess(process)
