@@ -13,7 +13,7 @@ import time
 from dataclasses import dataclass
 from pathlib import Path
 
-from streambus_client import Avro, GiveUp, RetryAfter, Topic, current_attempt
+from streambus_client import Avro, GiveUp, Postpone, RetryAfter, Topic, current_attempt
 
 kept = []
 
@@ -59,6 +59,8 @@ def handle(record):
             raise GiveUp("no address")
         case "once" if current_attempt() == 1:
             raise RetryAfter(0.01)
+        case "postpone" if Path("journal").read_text().count(name) <= 3:
+            raise Postpone(0.01)
         case "leak" | "balloon":
             kept.append(b"x" * ((60 if name == "leak" else 150) << 20))
             time.sleep(0 if name == "leak" else 300)

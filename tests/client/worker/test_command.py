@@ -127,17 +127,18 @@ def test_failures_are_charged_to_their_own_jobs(site, kind):
         "unpicklable": "UnpicklableError: status 500",
         "give up": "GiveUp: no address",
     }
-    site.send("wait", *["fine"] * 10, *errors, "once", "pool", "large" + " " * 900_000)
+    site.send("wait", *["fine"] * 10, *errors, "once", "postpone", "pool", "large" + " " * 900_000)
     worker = site.start(kind, processes=2)
     assert site.dead(5) == errors
-    site.calls(24)
+    site.calls(28)
     assert site.metric("jobs_total", outcome="killed") == 4
+    assert site.metric("jobs_total", outcome="postponed") == 3
     (site.folder / "go").touch()
     stop(worker)
-    attempts = dict.fromkeys([*errors, "once"], 2) | {"fine": 10}
+    attempts = dict.fromkeys([*errors, "once"], 2) | {"fine": 10, "postpone": 4}
     attempts |= dict.fromkeys(["wait", "give up", "pool", "large"], 1)
     assert Counter(each.name for each in site.calls()) == attempts
-    assert {each.attempt for each in site.calls() if each.name == "fine"} == {1}
+    assert {each.attempt for each in site.calls() if each.name in ("fine", "postpone")} == {1}
     assert "raise UnpicklableError(status=500)" in site.log()
 
 

@@ -46,7 +46,7 @@ class Counts:
 
     def __init__(self) -> None:
         self.replacements = dict.fromkeys(Reason, 0)
-        self._calls = dict.fromkeys(("returned", "raised", "killed"), 0)
+        self._calls = dict.fromkeys(("returned", "postponed", "raised", "killed"), 0)
         self._buckets = [0] * (len(_BUCKETS_S) + 1)
         self._total_s = 0.0
 

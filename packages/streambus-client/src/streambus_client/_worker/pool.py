@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from time import monotonic
 from typing import TYPE_CHECKING
 
-from streambus_client._group.retries import ATTEMPT
+from streambus_client._group.retries import ATTEMPT, Postpone
 from streambus_client._worker.limits import Ending, Reason
 from streambus_client._worker.metrics import Counts
 from streambus_client._worker.process import EXIT_S, Exit, spawn
@@ -120,10 +120,7 @@ class Pool:
             response = await self._call(child, job, began_at)
             if not isinstance(response, Exit) or response.has_read:
                 break
-        outcome = (
-            "returned" if response is None else "killed" if type(response) is Exit else "raised"
-        )
-        self.counts.on_call(outcome, monotonic() - began_at)
+        self.counts.on_call(_outcome_of(response), monotonic() - began_at)
         if isinstance(response, Exit):
             text = child.ending.text if child.ending else response
             raise ChildProcessError(f"the handler's process {text}")
@@ -223,3 +220,11 @@ class Pool:
             self.counts.replacements[reason] += 1
             level = logging.WARNING if reason is Reason.CRASH else logging.INFO
             _log.log(level, "process %d %s", process.pid, text)
+
+
+def _outcome_of(response: Failure | Exit | None) -> str:
+    if response is None:
+        return "returned"
+    if isinstance(response, Exit):
+        return "killed"
+    return "postponed" if response.base is Postpone else "raised"
