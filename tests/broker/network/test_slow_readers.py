@@ -55,6 +55,7 @@ class Site:
         flags = (
             f"--listen={self.native} --kafka-listen={self.kafka} --http={self.http}"
             " --http-api --http-api-streams-max=2000 --connections-per-address-max=2000"
+            " --http-connections-max=2000"
         )
         self.process = subprocess.Popen([*command, "serve", data, *flags.split()], env=env)
         stack.enter_context(self.process)
