@@ -41,7 +41,7 @@ class Member:
     def receive(self, *ranges, batch=BATCH, throttle_ms=0):
         self.core.plan(0)
         part = AcquiredPartition("jobs", 0, 0, None, batch, tuple(map(AcquiredRange._make, ranges)))
-        response = QueueFetchResponse(throttle_ms, 30_000, 5, (part,))
+        response = QueueFetchResponse(throttle_ms, 30_000, 5, (part,), granted=(True,))
         self.core.fetcher.on_response(self.leader.fetch, response, 0)
 
     def poll(self):
@@ -95,6 +95,19 @@ def test_a_success_is_sent_after_a_redelivery_has_ended_its_lock():
     assert member.poll() == [0]
     member.core.ledger.finish(task, ACCEPT)
     assert [ack[2:6] for ack in member.acknowledgements()] == [(0, 2, AcknowledgeType.ACCEPT, 1)]
+
+
+@pytest.mark.parametrize("is_sent", [False, True])
+def test_a_redelivery_that_crosses_its_acceptance_does_not_start(is_sent):
+    member = Member()
+    member.receive((0, 1, 1))
+    task = member.core.poll(1, 0)
+    member.core.plan(0)
+    member.core.ledger.finish(task, ACCEPT)
+    if not is_sent:
+        member.core.polls.waiting.clear()
+    member.receive((0, 2, 2))
+    assert (member.poll(), bool(member.core.ledger.unsent)) == ([1], not is_sent)
 
 
 def test_without_a_leader_no_record_starts_and_a_commit_fails():

@@ -142,7 +142,7 @@ def accept_late(state: QueueState, owner: object, ack: Acknowledgement) -> bool:
         if status in _UNLOCKED or status == BACKOFF:
             state.accept(offset, offset + 1)
             count += 1
-        elif state.holds(owner, offset, ack.attempt):
+        elif state.holds(owner, offset, 0):
             state.acknowledge(ack._replace(start=offset, stop=offset + 1), 0, 0)
             count += 1
         elif status == ACQUIRED:

@@ -17,7 +17,7 @@ from __future__ import annotations
 
 import math
 from collections import deque
-from itertools import filterfalse, islice, repeat, starmap, zip_longest
+from itertools import chain, filterfalse, islice, repeat, starmap, zip_longest
 from operator import itemgetter
 from typing import TYPE_CHECKING, TypeVar
 
@@ -134,6 +134,8 @@ class Ledger:
             return
         owners = self._owners.setdefault(where, {})
         for attempt, records, unreadable, problem in read_acquired(part):
+            if attempt > 1 and (accepted := self._accepting(fetch.leader, where)):
+                records[:] = [each for each in records if each.offset not in accepted]
             delivery = Delivery(
                 fetch.leader, where, attempt, deque(records), now, sent_at, sent_at + self.lock_s,
                 owners, self.claims.latest[where], records[-1] if records else None,
@@ -153,6 +155,19 @@ class Ledger:
                 self._note(delivery, unreadable, rejected(reason))
                 self._count_failure(f"{reason}; rejecting {len(unreadable)} record(s)")
         self.check_at = min(self.check_at, now + self._check_pause_s)
+
+    def _accepting(self, leader: Leader, where: Where) -> set[int]:
+        """The offsets whose acceptance is on its way, and will also end a later attempt's lock."""
+        unsent = (each for each in self.unsent if each.claim is self.claims.latest[where])
+        acks = chain(
+            *map(Delivery.acknowledgements, unsent), *map(acknowledgements_of, leader.in_flight)
+        )
+        return {
+            offset
+            for ack in (acks if leader.takes_claims else ())
+            if ack.type == ACCEPT[0] and ack[:2] == where
+            for offset in range(ack.start, ack.stop)
+        }
 
     def _return_unclaimed(self, leader: Leader, part: AcquiredPartition, now: float) -> None:
         acks = tuple(
