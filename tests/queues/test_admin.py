@@ -77,7 +77,8 @@ async def test_repeat_keeps_locks_and_tuning_but_a_new_queue_inherits_nothing(wo
         await world.admin.create_queue("mail", "dead")
     await world.admin.delete_group("mail")
     assert await world.admin.create_queue("mail", "jobs")
-    assert await stored(world.admin) == {key: value for key, value in DEFAULTS.items() if value}
+    defaults = DEFAULTS | {"attempts_max": "15", "retry_wait_ms_max": "300000"}
+    assert await stored(world.admin) == {key: value for key, value in defaults.items() if value}
     assert (await world.admin.describe_queue("mail")).available == 2
 
 
