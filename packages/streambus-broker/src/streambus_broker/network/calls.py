@@ -310,13 +310,13 @@ async def start_change(confirm: Callable[[], Awaitable[None]] | None = None) -> 
     Raises:
         RefusedError: The client has disconnected, or ``confirm`` raised this error.
     """
-    if (change := PENDING_CHANGE.get()) is None or change.connection is None:
+    if (change := PENDING_CHANGE.get()) is None or (connection := change.connection) is None:
         return
     if confirm is not None:
         await confirm()
     for _ in range(2):  # after a stall, only the next poll finds the EOF behind the request
         await asyncio.sleep(0)
-    if change.connection is not None and change.connection.transport.is_closing():
+    if connection.transport.is_closing() and change.connection is connection:
         detail = "the client has disconnected; nothing was changed"
         raise RefusedError(ErrorCode.REQUEST_TIMED_OUT, detail)
     change.connection = None
