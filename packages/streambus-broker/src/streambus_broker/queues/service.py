@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections import Counter
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from streambus_broker.config.scoped import LOCKS_MAX, QUEUE_SETTINGS
@@ -129,7 +130,11 @@ class QueueService:
         if len(session.partitions) > len(request.partitions):  # deleted or moved partitions
             for where in [at for at, each in session.partitions.items() if each.closed]:
                 del session.partitions[where]
-        pending = PendingFetch(self._node, call, session, request, access, self.reservations)
+        # Unlike a member id, a holder id outlasts a rejoin, and so is the same at all brokers.
+        member = request.group, str(request.holder_id or request.member_id)
+        self.reservations.register(member, session)
+        admits = partial(self.reservations.admits, member, session)
+        pending = PendingFetch(self._node, call, session, request, access, admits)
         ready = []
         found = await self._open(request.group, request.partitions, session.partitions, create=True)
         granted = await self._check_claims(request.claims, found) if request.claims else ()

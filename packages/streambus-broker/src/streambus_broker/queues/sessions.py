@@ -19,7 +19,6 @@ if TYPE_CHECKING:
 
     from streambus_broker.network.calls import Call
     from streambus_broker.partitions.node import Node
-    from streambus_broker.queues.reservations import Reservations
     from streambus_protocol import Acknowledgement, QueueFetchRequest
 
     PendingResult = QueueResult | asyncio.Future[QueueResult]
@@ -179,7 +178,7 @@ class PendingFetch:
         session: Session,
         request: QueueFetchRequest,
         access: object,
-        reservations: Reservations,
+        admits: Callable[[list[SharePartition]], bool],
     ) -> None:
         self.results: list[AcquiredPartition] = []
         self.done: asyncio.Future[None] = node.loop.create_future()
@@ -188,10 +187,7 @@ class PendingFetch:
         self._session = session
         self._takes_suspect = request.takes_suspect
         self._access = access
-        self._reservations = reservations
-        # Unlike a member id, a holder id outlasts a rejoin, and so is the same at all brokers.
-        self._member = request.group, str(request.holder_id or request.member_id)
-        reservations.register(self._member, session)
+        self._admits = admits
         quota_bytes = _RESPONSE_BYTES_MAX if call.meter is None else call.meter.fetch_bytes_max
         limits = request.bytes_max, node.config.fetch_bytes_max, quota_bytes, _RESPONSE_BYTES_MAX
         self._budget = FetchBudget(request.records_max, int(min(limits)), session.extra_records)
@@ -259,9 +255,7 @@ class PendingFetch:
     def _collect(self, partitions: list[SharePartition]) -> None:
         """Acquire from partitions that have changed; from all when the minimum is reached."""
         session, budget = self._session, self._budget
-        self._is_admitted = budget.has_room and self._reservations.admits(
-            self._member, session, self._partitions
-        )
+        self._is_admitted = budget.has_room and self._admits(self._partitions)
         budget.is_reserved = session.is_reserved
         if (minimum := self._minimum) is not None and not session.is_reserved:
             limit_bytes = self._budget.size_bytes
