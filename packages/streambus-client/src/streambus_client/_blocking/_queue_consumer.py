@@ -19,8 +19,8 @@ from streambus_client._blocking._worker_loops import run_in_background
 from streambus_client._group.options import RunOptions
 from streambus_client._options import ClientOptions
 from streambus_client._queue.core import QueueOptions
-from streambus_client._queue.sigterm import stopping_on_sigterm
 from streambus_client._queue.tasks import ACCEPT, GROUP_BACKOFF, postponed, rejected, released
+from streambus_client._sigterm import stopping_on_sigterm
 from streambus_client._types import K, KeyValueGeneric, V
 
 if TYPE_CHECKING:
