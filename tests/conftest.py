@@ -4,11 +4,13 @@ The Hypothesis profile is bounded so that the whole suite stays within minutes o
 ``HYPOTHESIS_PROFILE=deep`` looks a hundred times longer. A failing example prints how to repeat it.
 """
 
+import faulthandler
 import gc
 import os
 import signal
 from pathlib import Path
 
+import pytest
 from hypothesis import HealthCheck, settings
 
 settings.register_profile(
@@ -25,6 +27,7 @@ settings.load_profile(os.environ.get("HYPOTHESIS_PROFILE", "default"))
 TESTS = Path(__file__).parent
 SLOW = {TESTS / name for name in (TESTS / "slow.txt").read_text(encoding="utf-8").split()}
 assert all(path.exists() for path in SLOW), "tests/slow.txt lists a missing file"
+STDERR, TIMEOUT_S = pytest.StashKey[int](), pytest.StashKey[float]()
 
 
 def pytest_addoption(parser):
@@ -43,11 +46,12 @@ def pytest_ignore_collect(collection_path, config):
     return None
 
 
-def pytest_configure() -> None:
+def pytest_configure(config) -> None:
     """Let the programs that tests start receive Ctrl-C.
 
     A script's background job ignores SIGINT, and its children inherit that.
     """
+    config.stash[STDERR] = os.dup(2)  # not captured now
     if signal.getsignal(signal.SIGINT) == signal.SIG_IGN:
         signal.signal(signal.SIGINT, signal.default_int_handler)
 
@@ -59,3 +63,29 @@ def pytest_collection_finish() -> None:
     """
     gc.collect()
     gc.freeze()
+
+
+def exit_after_timeout(item):
+    """Print all stacks and end this process if a test outlasts its timeout by a minute.
+
+    An event loop can swallow pytest-timeout's exception, and a teardown after a failure has no
+    timeout. pytest-xdist reports the test as failed, and starts another process.
+    """
+    if TIMEOUT_S in item.stash and not item.config.getoption("--pdb"):
+        stderr = item.config.stash[STDERR]
+        faulthandler.dump_traceback_later(item.stash[TIMEOUT_S] + 60, exit=True, file=stderr)
+
+
+@pytest.hookimpl(optionalhook=True)
+def pytest_timeout_set_timer(item, settings):
+    item.stash[TIMEOUT_S] = settings.timeout
+    exit_after_timeout(item)
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_teardown(item):
+    exit_after_timeout(item)
+    try:
+        return (yield)
+    finally:
+        faulthandler.cancel_dump_traceback_later()
