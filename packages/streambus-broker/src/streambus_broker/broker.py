@@ -21,6 +21,7 @@ from streambus_broker.clocks import monotonic, perf_counter
 from streambus_broker.config.addresses import OFF, split_address
 from streambus_broker.config.advertised import check_advertised, is_certified, resolve_advertised
 from streambus_broker.config.listeners import DEFAULT, KAFKA
+from streambus_broker.config.processes import split_node_id
 from streambus_broker.controller.commands import DeleteTopic
 from streambus_broker.controller.settings_resolver import SettingsResolver
 from streambus_broker.controller.slow_disks import CHECK_INTERVAL_S as DISKS_CHECK_S
@@ -136,6 +137,7 @@ class Broker(BrokerAliases):
         jobs: The background work.
         history: Samples of the broker's recent activity; present only if HTTP is enabled.
         http_counters: The activity of the HTTP API for records.
+        call_supervisor: Calls the supervisor of the host's processes; None without one.
         failed: Set when the broker cannot continue and must be stopped.
         failure: The error that set `failed`, or None.
 
@@ -186,6 +188,7 @@ class Broker(BrokerAliases):
         self.serving = False
         self.started_s = self._started_steady_s = 0.0
         self._environment = doors or Environment(steady_s=steady_clock_s)
+        self.call_supervisor = self._environment.call_supervisor
         self.lag = LoopLag(self._environment.steady_s or monotonic)
         self._directory = DataDirectory(config, self._environment)
         self._sink = LogSink(log_stream, self._environment.clock_ms)
@@ -224,6 +227,7 @@ class Broker(BrokerAliases):
         began_s = perf_counter()
         check_advertised(config)
         exporters = select_exporters(config, self._logger)
+        self._directory.check_process_count()
         self._directory.make()
         await inspect(self._directory, config)
         self._directory.renew_reserve()
@@ -604,7 +608,9 @@ class Broker(BrokerAliases):
         records.
         """
         # Truncated metadata may list no other broker while the Raft membership still does.
-        if self.failed.is_set() or self.control.is_only_broker:
+        members = {self.config.node_id, *self.quorum.membership.voters, *self.node.state.brokers}
+        is_only_host = self.call_supervisor and len({split_node_id(e)[0] for e in members}) == 1
+        if self.failed.is_set() or self.control.is_only_broker or is_only_host:
             return
         mark_corrupt(self.meta_tree, str(error))
         self._fail(self._directory.damage(error))

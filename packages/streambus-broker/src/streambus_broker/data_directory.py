@@ -6,9 +6,10 @@ import contextlib
 import os
 from typing import TYPE_CHECKING, Any
 
-from streambus_broker.errors import DataDirectoryError
+from streambus_broker.errors import ConfigError, DataDirectoryError, SettingError
 from streambus_broker.log.keys import partition_of
 from streambus_broker.security.audit import AuditLog
+from streambus_broker.system import has_processes
 from streambus_raft.errors import QuarantinedError
 from streambus_storage import (
     CorruptionError,
@@ -73,6 +74,21 @@ class DataDirectory:
         self.path = config.data_dir
         self._config = config
         self._environment = environment
+
+    def check_process_count(self) -> None:
+        """Refuse to run one broker where several processes are requested, or hold the data.
+
+        Raises:
+            ConfigError: The settings ask for several processes.
+            DataDirectoryError: The directory has several processes, and no supervisor runs them.
+        """
+        if (count := self._config.processes) != "1":
+            problem, remedy = "needs `streambus serve`", "leave it out for an embedded broker"
+            raise ConfigError([SettingError("processes", count, problem, remedy)])
+        is_alone = self._environment.call_supervisor is None
+        if is_alone and self._environment.file_system is None and has_processes(self.path):
+            remedy = "run it with `streambus serve`; --processes 1 merges them into one"
+            raise DataDirectoryError(self.path, "holds the data of several processes", remedy)
 
     def make(self) -> None:
         """Create the directory with owner-only permissions, and fsync each new entry's parent.

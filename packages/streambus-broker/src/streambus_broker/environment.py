@@ -18,7 +18,7 @@ import anyio
 from streambus_broker.clocks import monotonic
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Awaitable, Callable, Sequence
 
     from streambus_storage import FileSystem, Scheduler
 
@@ -97,6 +97,7 @@ class Environment:
         disk_space: Returns the free and the total bytes of ``file_system``, or None if unknown.
         unmocked_ms: Returns the real time while a test mocks ``clock_ms``, and otherwise None.
         restart: Shuts the process down cleanly and starts it again; None if the broker is embedded.
+        call_supervisor: Calls the supervisor of the host's processes; None without one.
     """
 
     clock_ms: Callable[[], int] = wall_clock_ms
@@ -108,6 +109,7 @@ class Environment:
     disk_space: Callable[[], tuple[int, int] | None] = lambda: None
     unmocked_ms: Callable[[], int | None] = lambda: None
     restart: Callable[[], None] | None = None
+    call_supervisor: Callable[..., Awaitable[Any]] | None = None
 
     def measure_disk(self, path: str) -> tuple[int, int] | None:
         """The free and the total bytes of a path's disk; None if they are unknown."""

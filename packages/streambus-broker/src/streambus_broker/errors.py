@@ -105,6 +105,18 @@ class StoredStateError(DataDirectoryError):
     """The stored metadata is intact, but this version cannot use it."""
 
 
+class ProcessError(BrokerError):
+    """A service of several processes cannot start, continue, or stop cleanly; see its log.
+
+    Attributes:
+        exit_code: The code with which the service ends.
+    """
+
+    def __init__(self, problem: str, exit_code: int = 1) -> None:
+        self.exit_code = exit_code
+        super().__init__(problem)
+
+
 class RecoveryError(BrokerError):
     """A cluster cannot be recovered from the given surviving brokers; nothing was changed.
 

@@ -7,7 +7,6 @@ This command uses argparse, because importing typer takes as long as starting th
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import gc
 import logging
 import os
@@ -19,20 +18,22 @@ from streambus_broker._version import BUILD
 from streambus_broker.commands.allocator import share_one_arena
 from streambus_broker.commands.collector import CHECK_S, FullCollections, tune_collector
 from streambus_broker.commands.flags import FlagParser
-from streambus_broker.commands.supervision import notify, reexec, stop_on_signals
+from streambus_broker.commands.supervision import announce, notify, reexec, stop_on_signals
 from streambus_broker.config.broker import BrokerConfig
 from streambus_broker.config.loader import load_config
+from streambus_broker.config.processes import ASSIGNMENT_VARIABLE
 from streambus_broker.config.table import format_setting, settings_of
 from streambus_broker.environment import wall_clock_ms
-from streambus_broker.errors import BrokerError, BrokerFailedError, ConfigError
+from streambus_broker.errors import BrokerError, BrokerFailedError, ConfigError, ProcessError
 from streambus_broker.network.descriptors import raise_descriptor_limit
-from streambus_broker.system import require_supported_system
+from streambus_broker.system import has_processes, require_supported_system
 from streambus_broker.telemetry.logs import LibraryLogHandler, Logger, LogSink, open_log
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from streambus_broker.broker import Broker
+    from streambus_broker.processes.agent import Agent
 
 EXIT_OK, EXIT_FAILED, EXIT_USAGE = 0, 1, 2
 SETTINGS = [*settings_of(BrokerConfig), *RENAMED_SETTINGS]
@@ -49,6 +50,8 @@ def run_arguments(arguments: Sequence[str]) -> int:
         arguments: The command-line arguments that follow ``streambus serve``.
     """
     gc.disable()  # imports create no garbage; enabled again once the broker is ready
+    if assignment := os.environ.pop(ASSIGNMENT_VARIABLE, ""):
+        return _run_supervised(assignment)
     given = vars(_parser().parse_args(arguments))
     try:
         require_supported_system()
@@ -66,20 +69,53 @@ def run_arguments(arguments: Sequence[str]) -> int:
         stream = open_log(loaded.config)
     except ConfigError as exc:
         return _report_config_error(exc)
-    log = LogSink(stream, wall_clock_ms).logger("broker", loaded.config.levels())
-    logging.getLogger().addHandler(LibraryLogHandler(log))
-    logging.captureWarnings(capture=True)
+    log = _capture_library_logs(loaded.config, stream)
     for warning in loaded.warnings:
         log.warning("configure", warning)
     try:
-        if run(loaded.config, stream):
+        if loaded.config.processes == "1" and not has_processes(loaded.config.data_dir):
+            should_restart = run(loaded.config, stream)
+        else:
+            from streambus_broker.commands.serve_processes import supervise
+
+            should_restart = supervise(
+                loaded.config, stream, lambda: load_config(path, os.environ, given).config
+            )
+        if should_restart:
             reexec()
     except ConfigError as exc:
         return _report_config_error(exc, stream)
     except BrokerError as exc:
         _report_error(str(exc), "run", "internal", stream)
-        return EXIT_FAILED
+        return exc.exit_code if isinstance(exc, ProcessError) else EXIT_FAILED
     return EXIT_OK
+
+
+def _run_supervised(assignment: str) -> int:
+    """Run one of a supervisor's processes; return the exit code."""
+    from streambus_broker.liveness.registration import RemovedBrokerError
+    from streambus_broker.processes.agent import Agent
+    from streambus_broker.processes.channel import Exit
+
+    share_one_arena()
+    try:
+        agent = Agent(assignment)
+        _capture_library_logs(agent.config, sys.stderr)
+        return Exit.RESTART if run(agent.config, sys.stderr, agent) else EXIT_OK
+    except ConfigError as exc:
+        return _report_config_error(exc)
+    except BrokerError as exc:
+        if isinstance(exc.__cause__, RemovedBrokerError):
+            return Exit.REMOVED
+        _report_error(str(exc), "run", "internal", None)
+        return EXIT_FAILED
+
+
+def _capture_library_logs(config: BrokerConfig, stream: TextIO) -> Logger:
+    log = LogSink(stream, wall_clock_ms).logger("broker", config.levels())
+    logging.getLogger().addHandler(LibraryLogHandler(log))
+    logging.captureWarnings(capture=True)
+    return log
 
 
 def _report_config_error(error: ConfigError, log_stream: TextIO | None = None) -> int:
@@ -99,12 +135,13 @@ def _report_error(text: str, operation: str, category: str, log_stream: TextIO |
             log.error(operation, text, category=category)
 
 
-def run(config: BrokerConfig, log_stream: TextIO) -> bool:
+def run(config: BrokerConfig, log_stream: TextIO, agent: Agent | None = None) -> bool:
     """Run a broker with a valid configuration until a signal ends it.
 
     Args:
         config: The broker's configuration.
         log_stream: Where log lines go.
+        agent: The connection to the supervisor, if this is one of several processes.
 
     Returns:
         Whether a restart was requested (`streambus cluster restart`).
@@ -112,17 +149,18 @@ def run(config: BrokerConfig, log_stream: TextIO) -> bool:
     from streambus_broker.environment import new_event_loop
 
     with asyncio.Runner(loop_factory=new_event_loop) as runner:
-        return runner.run(_serve(config, log_stream))
+        return runner.run(_serve(config, log_stream, agent))
 
 
-async def _serve(config: BrokerConfig, log_stream: TextIO) -> bool:
+async def _serve(config: BrokerConfig, log_stream: TextIO, agent: Agent | None) -> bool:
     from streambus_broker.broker import Broker
     from streambus_broker.environment import Environment, steady_clock_s
 
     loop = asyncio.get_running_loop()
     stop, restart = asyncio.Event(), asyncio.Event()
     stop_on_signals(loop, stop)
-    environment = Environment(steady_s=steady_clock_s, restart=restart.set)
+    call = None if agent is None else agent.connect(stop.set)
+    environment = Environment(steady_s=steady_clock_s, restart=restart.set, call_supervisor=call)
     async with Broker(config, doors=environment, log_stream=log_stream) as broker:
         # The first line on stdout tells scripts where the broker listens, as soon as it does.
         text = f"listening on {broker.address}\n"
@@ -130,9 +168,10 @@ async def _serve(config: BrokerConfig, log_stream: TextIO) -> bool:
             text += f"listening for Kafka's clients on {broker.kafka_address}\n"
         for name, address in broker.listener_addresses.items():
             text += f"listening as {name} on {address}\n"
-        with contextlib.suppress(OSError):  # a full or closed stream must not stop the broker
-            os.write(sys.stdout.fileno(), text.encode())
-        notify("READY=1")
+        if agent is None:
+            announce(text)
+        else:
+            await agent.report_start(broker, text)
         tune_collector()
         collections = FullCollections(lambda: _count_items(broker))
         broker.jobs.every(CHECK_S, "collect_garbage", collections.check)
@@ -143,7 +182,7 @@ async def _serve(config: BrokerConfig, log_stream: TextIO) -> bool:
         if stop.is_set() or broker.failed.is_set():  # systemd would wait for the process to end
             notify("STOPPING=1")
     if broker.failure is not None:
-        raise BrokerFailedError(broker.failure)
+        raise BrokerFailedError(broker.failure) from broker.failure
     return not stop.is_set()
 
 

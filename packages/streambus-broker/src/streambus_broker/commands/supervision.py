@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import logging
 import os
 import signal
@@ -32,6 +33,13 @@ def notify(state: str) -> None:
             sender.sendto(state.encode(), address)
         except OSError as error:  # a missing listener must not stop the broker
             logging.getLogger(__name__).warning("cannot send %s to systemd: %s", state, error)
+
+
+def announce(banner: str) -> None:
+    """Tell scripts, on stdout, and systemd that clients can connect."""
+    with contextlib.suppress(OSError):  # a full or closed stream must not stop the broker
+        os.write(sys.stdout.fileno(), banner.encode())
+    notify("READY=1")
 
 
 def reexec() -> None:

@@ -25,6 +25,7 @@ from streambus_broker.config.listeners import (
     shared_addresses,
     unknown_names,
 )
+from streambus_broker.config.processes import as_text, check_processes
 from streambus_broker.config.table import (
     DAY_MS,
     GIB,
@@ -288,6 +289,12 @@ class BrokerConfig(ConfigAliases):
         "name of the machine, if several brokers run on it; no two replicas or voters are placed "
         "on one host; empty: this broker is a host of its own",
     )
+    processes: str = setting(
+        DefaultString("1"),
+        "number of broker processes, or 'auto' for one per core; they use consecutive ports; if "
+        "this is not set, a data directory keeps the number that it has",
+        check=check_processes,
+    )
     broker_timeout_ms: int = setting(
         1800,
         "time in ms without a heartbeat until a broker is fenced",
@@ -540,6 +547,7 @@ class BrokerConfig(ConfigAliases):
     )  # fmt: skip
 
     def __post_init__(self) -> None:
+        object.__setattr__(self, "processes", as_text(self.processes))
         check_settings(self)
         for key in _PATHS:
             if (path := getattr(self, key)).startswith("~"):

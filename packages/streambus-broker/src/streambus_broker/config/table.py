@@ -16,6 +16,7 @@ from functools import cache
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from streambus_broker.config.listeners import LIST_SETTINGS, flatten
+from streambus_broker.config.processes import as_text
 from streambus_broker.errors import ConfigError, SettingError
 from streambus_client.errors import InputError
 from streambus_client.inputs.quantities import parse_duration_ms, parse_integer, parse_size
@@ -169,6 +170,7 @@ def parse_settings(
     for key, value in values.items():
         try:
             flat = flatten(value) if key in LIST_SETTINGS else value
+            flat = as_text(flat) if key == "processes" else flat
             good[key] = parse_setting(table, key, flat, source)
         except SettingError as problem:
             problems.append(problem)

@@ -70,7 +70,8 @@ def _bootstrap_cluster(state: ClusterState, command: c.FormCluster) -> MetadataD
 
 def _reassign(state: ClusterState, command: c.Reassign) -> MetadataDelta:
     changed: dict[str, dict[int, PartitionRecord]] = {}
-    electable = state.electable()
+    electable, hosts = state.electable(), state.failure_domains().hosts
+    growing = {name for name, topic in state.topics.items() if topic.grows}
     for name, number, target in command.moves:
         record = changed.get(name, {}).get(number) or state.partition(name, number)
         overrides = state.replication_settings(state.topics[name])
@@ -80,9 +81,14 @@ def _reassign(state: ClusterState, command: c.Reassign) -> MetadataDelta:
             reassignment.check_target(target, state.brokers)
             moved = reassignment.begin(record, target, electable, overrides)
         changed.setdefault(name, {})[number] = moved
+        # A move between the processes of one host is no choice of a replication factor.
+        if not moved.adding or [hosts[e] for e in moved.adding] != [
+            hosts[e] for e in moved.removing
+        ]:
+            growing.discard(name)
     return MetadataDelta(
         tuple(
-            with_partitions(replace(state.topics[name], grows=False), records)
+            with_partitions(replace(state.topics[name], grows=name in growing), records)
             for name, records in changed.items()
         )
     )

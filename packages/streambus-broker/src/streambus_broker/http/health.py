@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING
 from starlette.responses import JSONResponse
 from starlette.routing import Route
 
+from streambus_broker.http.probes import assess_host
 from streambus_broker.http.view import allows_anonymous
 
 if TYPE_CHECKING:
@@ -34,27 +35,22 @@ def health_routes(broker: BrokerView) -> Sequence[Route]:
     show_details = allows_anonymous(broker)
 
     async def live(_: Request) -> Response:
-        assessed = broker.health()
+        assessed, _behind = await assess_host(broker)
         return _status(assessed.live, assessed, for_all=show_details)
 
     async def ready(_: Request) -> Response:
-        assessed = broker.health()
+        assessed, _behind = await assess_host(broker)
         return _status(assessed.ready, assessed, for_all=show_details)
 
     async def started(_: Request) -> Response:
-        assessed, number = broker.health(), broker.node.config.node_id
-        behind = [
-            f"{each.topic}[{each.partition}]"
-            for each in broker.node.replicas.values()
-            if number not in each.record.proven
-        ]
+        assessed, behind = await assess_host(broker, with_replicas=True)
         if assessed.ready and behind and assessed.uptime_ms < _CATCH_UP_MS_MAX:
             reason = f"{len(behind)} replicas are not in sync yet" + f": {behind[0]}" * show_details
             return JSONResponse({"ok": False, "reasons": [reason]}, status_code=503)
         return _status(assessed.ready, assessed, for_all=show_details)
 
     async def health(_: Request) -> Response:
-        assessed = broker.health()
+        assessed, _behind = await assess_host(broker)
         status = 200 if assessed.ready else 503
         components = [each._asdict() for each in assessed.components]
         return JSONResponse(assessed._asdict() | {"components": components}, status_code=status)

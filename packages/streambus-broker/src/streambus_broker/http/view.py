@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
 
 from starlette.routing import BaseRoute
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Awaitable, Iterator
 
     from prometheus_client.metrics_core import Metric
 
@@ -58,6 +58,7 @@ class BrokerView(Protocol):
         lag: The event loop's delay.
         history: The broker's activity in the last ten minutes.
         http_counters: The activity of the HTTP API for records.
+        call_supervisor: Calls the supervisor of the host's processes; None without one.
     """
 
     node: Node
@@ -78,6 +79,7 @@ class BrokerView(Protocol):
     lag: LoopLag
     history: History
     http_counters: ApiCounters
+    call_supervisor: Callable[..., Awaitable[Any]] | None
 
     @property
     def api_stats(self) -> Mapping[str, ApiStats]:

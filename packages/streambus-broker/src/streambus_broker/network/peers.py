@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from streambus_broker._version import __version__
 from streambus_broker.config.addresses import join_address
+from streambus_broker.config.processes import may_act_as
 from streambus_broker.errors import BrokerError
 from streambus_broker.network.lineage import is_successor
 from streambus_broker.security.principal import BROKER, principal_of
@@ -284,7 +285,7 @@ class PeerConnection(asyncio.Protocol):
         found = principal_of(self._transport.get_extra_info("peercert"))
         if found is None or (found.domain, found.kind) != (domain, BROKER):
             raise PeerError(f"its certificate belongs to {found}, not to a broker of this cluster")
-        if expect is not None and found.name != str(expect):
+        if expect is not None and not may_act_as(found.name, expect):
             raise PeerError(f"its certificate belongs to {found}, not to broker {expect}")
 
     @property

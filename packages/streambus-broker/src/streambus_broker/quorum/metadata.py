@@ -12,6 +12,7 @@ import math
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
+from streambus_broker.config.processes import split_node_id
 from streambus_broker.controller import format_1, state_machine, votes
 from streambus_broker.controller.cluster_version import check_upgrade
 from streambus_broker.controller.commands import (
@@ -483,9 +484,16 @@ class MetadataQuorum:
         await self._revoke(node_id)
 
     async def _revoke(self, node_id: int) -> None:
-        """Revoke a departing broker's certificates, once the group no longer needs its vote."""
-        if self._is_secured:
-            await self.propose(RevokeCertificates(f"{BROKER} {node_id}", self._clock_ms() // 1000))
+        """Revoke a departing broker's certificates, once the group no longer needs its vote.
+
+        The processes of a host share a certificate, which is revoked with the last of them.
+        """
+        if not self._is_secured:
+            return
+        others = {*self.state.brokers, *self.membership.members()} - {node_id}
+        in_use = {split_node_id(each)[0] for each in others}
+        for each in sorted({node_id, split_node_id(node_id)[0]} - in_use):
+            await self.propose(RevokeCertificates(f"{BROKER} {each}", self._clock_ms() // 1000))
 
     async def reconcile_membership(self, gone: Collection[int]) -> None:
         """As the controller, take the next membership step (`votes`); ignore a failure.

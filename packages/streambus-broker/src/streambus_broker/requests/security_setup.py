@@ -84,6 +84,8 @@ def start_maintenance(jobs: Jobs, node: Node, quorum: MetadataQuorum, logger: Lo
     credentials, audit = node.server.credentials, node.server.audit
     if credentials is not None:
         jobs.every(RELOAD_S, "certificates", lambda: credentials.check(node.clock_ms(), logger))
+    # The processes of a host share a certificate, which only the first one renews.
+    if credentials is not None and credentials.principal.name == str(node.config.node_id):
         renewal = CertificateRenewer(node, quorum, credentials, logger)
         jobs.every(RELOAD_S, "renew_certificate", renewal.maintain)
     if audit is not None:

@@ -17,6 +17,7 @@ import time
 from typing import TYPE_CHECKING, Any
 from weakref import WeakSet
 
+from streambus_broker.config.processes import may_act_as
 from streambus_broker.errors import BrokerError
 from streambus_broker.security.alerts import AlertingSSLObject
 from streambus_broker.security.principal import BROKER, Principal, principal_of
@@ -228,7 +229,11 @@ class Credentials:
                 raise CredentialsError(self.folder, problem, remedy, has_ended=True) from exc
             raise CredentialsError(self.folder, f"verification failed: {exc}") from exc
         principal = principal_of(certificate)
-        if principal is None or (principal.kind, principal.name) != (BROKER, str(self._node_id)):
+        if (
+            principal is None
+            or principal.kind != BROKER
+            or not may_act_as(principal.name, self._node_id)
+        ):
             whose = "names no broker" if principal is None else f"belongs to {principal}"
             problem = f"{CERTIFICATE} {whose}, and this is broker {self._node_id}"
             raise CredentialsError(self.folder, problem)

@@ -11,9 +11,11 @@ from typing import TYPE_CHECKING
 from streambus_protocol import NamedTuple
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Mapping, Sequence
 
 LOOP_LAG_DEGRADED_S = 1.0
+_HUNG_S = 10 * LOOP_LAG_DEGRADED_S
+_STATUSES = ("ok", "degraded", "failed")
 RECORDS = "records"
 _NON_CRITICAL = (RECORDS, "backup", "links")
 """Components that may fail while the broker still serves all other requests."""
@@ -93,9 +95,52 @@ def evaluate_health(facts: HealthInputs) -> Health:
         Component("backup", "failed" if facts.backup_problem else "ok", facts.backup_problem),
         Component("links", "failed" if facts.link_problem else "ok", facts.link_problem),
     )
-    live = facts.loop_turned_s_ago < 10 * LOOP_LAG_DEGRADED_S
+    live = facts.loop_turned_s_ago < _HUNG_S
     ready = live and all(e.status != "failed" or e.name in _NON_CRITICAL for e in components)
     return Health(live, ready, facts.uptime_ms, components)
+
+
+class ProcessState(NamedTuple):
+    """The supervisor's view of a process that should be running.
+
+    Attributes:
+        process: Its index on the host.
+        node_id: Its broker's id.
+        crashes: How often it has ended unexpectedly.
+        silent_s: For how long it has been running without answering.
+    """
+
+    process: int
+    node_id: int
+    crashes: int = 0
+    silent_s: float = 0.0
+
+
+def combine_health(
+    healths: Mapping[int, Health], states: Sequence[ProcessState], progress: str
+) -> Health:
+    """Derive a host's health: each component has its worst status in any process.
+
+    A crashed process leaves the host live, because the supervisor restarts it. A hung one does not.
+
+    Args:
+        healths: The health of the processes that answered, by index; always of process 0.
+        states: The processes that should be running.
+        progress: What is left of a change in the number of processes; empty if nothing is.
+    """
+    components = []
+    for parts in zip(*(each.components for each in healths.values()), strict=True):
+        status = max((each.status for each in parts), key=_STATUSES.index)
+        first = {e.reason: i for i, e in sorted(zip(healths, parts, strict=True), reverse=True)}
+        reasons = sorted(f"process {index}: {reason}" for reason, index in first.items() if reason)
+        components.append(Component(parts[0].name, status, "; ".join(reasons) or None))
+    missing = [each for each in states if each.process not in healths]
+    problem = "; ".join(f"process {each.process} does not answer" for each in missing)
+    status = "failed" if missing else "degraded" if progress else "ok"
+    components.append(Component("processes", status, problem or progress or None))
+    live = all(e.live for e in healths.values()) and all(e.silent_s < _HUNG_S for e in missing)
+    ready = not missing and all(each.ready for each in healths.values())
+    return Health(live, ready, healths[0].uptime_ms, tuple(components))
 
 
 def _network(facts: HealthInputs) -> Component:

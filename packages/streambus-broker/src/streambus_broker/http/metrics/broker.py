@@ -13,8 +13,8 @@ import io
 import platform
 import shutil
 from functools import cache, partial
-from itertools import chain
-from typing import TYPE_CHECKING
+from itertools import chain, starmap
+from typing import TYPE_CHECKING, Any
 
 from prometheus_client import (
     CONTENT_TYPE_LATEST,
@@ -39,15 +39,17 @@ from streambus_broker.http.cluster_health import cluster_health, health_metrics
 from streambus_broker.http.metrics.backup import backup_metrics
 from streambus_broker.http.metrics.cluster import cluster_metrics, partition_metrics
 from streambus_broker.http.metrics.groups import group_metrics
+from streambus_broker.http.metrics.host import merge_pages, process_metrics
 from streambus_broker.http.metrics.links import link_metrics
 from streambus_broker.http.metrics.queues import queue_metrics
 from streambus_broker.http.metrics.security import security_metrics
 from streambus_broker.http.metrics.transactions import transaction_metrics
 from streambus_broker.network.calls import TimeSlice
+from streambus_broker.telemetry.health import ProcessState
 from streambus_protocol import ErrorCode
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator, Sequence
+    from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 
     from starlette.requests import Request
 
@@ -57,6 +59,7 @@ if TYPE_CHECKING:
     from streambus_broker.security.principal import Principal
 
 _STEP_SAMPLES = 200
+_GATHER_TIMEOUT_S = {"small": 4.0, "detail": 8.0, "kafka": 8.0}  # Prometheus waits for 10 s
 _RESOURCE_LABELS = {"topic": "topic", "group": "group", "consumergroup": "group"}
 """The kind of resource that each of these labels names."""
 _FIRST_BUCKET_BIT, _LAST_BUCKET_BIT = 12, 34  # 4 microseconds to 17 seconds, powers of two
@@ -202,13 +205,30 @@ class Metrics:
         Only one page is rendered at a time. It omits the series of topics and groups that
         ``caller`` may not describe.
         """
-        async with self._writing:
-            return await TimeSlice(self, self._node.steady_s).run(self._write(name, more, caller))
+        return await self._run(self._write(chain(self._pages[name](), more), caller))
 
-    def _write(self, name: str, more: Iterable[Metric], caller: Principal | None) -> Steps[bytes]:
+    async def render_host(
+        self,
+        call_supervisor: Callable[..., Awaitable[Any]],
+        name: str,
+        more: Iterable[Metric],
+        caller: Principal | None,
+    ) -> bytes:
+        """Like `render`, for all processes of the host that answer in time."""
+        pages = await call_supervisor("gather", _GATHER_TIMEOUT_S[name], "metrics", name, caller)
+        if name == "small":
+            states, _ = await call_supervisor("states")
+            more = chain(more, process_metrics(starmap(ProcessState, states), pages))
+        return await self._run(merge_pages(pages)) + await self._run(self._write(more, caller))
+
+    async def _run(self, steps: Steps[bytes]) -> bytes:
+        async with self._writing:
+            return await TimeSlice(self, self._node.steady_s).run(steps)
+
+    def _write(self, families: Iterable[Metric | None], caller: Principal | None) -> Steps[bytes]:
         may_describe = cache(partial(is_allowed, self._node.state, caller, "describe"))
         text = io.BytesIO()
-        for family in chain(self._pages[name](), more):
+        for family in families:
             if family is not None and self._node.state.acls:  # `monitor` alone hides nothing
                 yield from _drop_hidden(family, may_describe)
             for each in () if family is None else (family, *renamed_metrics([family])):
@@ -444,9 +464,12 @@ def metrics_routes(broker: BrokerView) -> Sequence[Route]:
         async def serve(request: Request) -> Response:
             caller = request.scope.get("state", {}).get("caller")
             more = health_metrics(await cluster_health(broker)) if name == "small" else ()
-            return Response(
-                await metrics.render(name, more, caller), media_type=CONTENT_TYPE_LATEST
+            text = await (
+                metrics.render(name, more, caller)
+                if broker.call_supervisor is None
+                else metrics.render_host(broker.call_supervisor, name, more, caller)
             )
+            return Response(text, media_type=CONTENT_TYPE_LATEST)
 
         path = "/metrics" if name == "small" else f"/metrics/{name}"
         return Route(path, serve)

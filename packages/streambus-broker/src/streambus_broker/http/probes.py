@@ -1,0 +1,39 @@
+"""The facts behind the health endpoints, for one broker or for all processes of a host."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from streambus_broker.telemetry.health import Component, Health, ProcessState, combine_health
+
+if TYPE_CHECKING:
+    from streambus_broker.http.view import BrokerView
+
+_TIMEOUT_S = 2.0
+
+
+def assess(broker: BrokerView, *, with_replicas: bool) -> tuple[Health, list[str]]:
+    """Return a broker's health and, if asked, the names of its replicas that are not in sync."""
+    node = broker.node
+    return broker.health(), [
+        f"{each.topic}[{each.partition}]"
+        for each in (node.replicas.values() if with_replicas else ())
+        if node.config.node_id not in each.record.proven
+    ]
+
+
+async def assess_host(
+    broker: BrokerView, *, with_replicas: bool = False
+) -> tuple[Health, list[str]]:
+    """Return the result of `assess` for all processes behind this broker's HTTP port."""
+    if broker.call_supervisor is None:
+        return assess(broker, with_replicas=with_replicas)
+    answers = await broker.call_supervisor("gather", _TIMEOUT_S, "probe", with_replicas)
+    states, progress = await broker.call_supervisor("states")
+    healths = {
+        index: Health(live, ready, uptime_ms, tuple(Component(*each) for each in components))
+        for index, ((live, ready, uptime_ms, components), _) in answers.items()
+    }
+    healths[0] = broker.health()
+    combined = combine_health(healths, [ProcessState(*each) for each in states], progress)
+    return combined, [name for _, behind in answers.values() for name in behind]

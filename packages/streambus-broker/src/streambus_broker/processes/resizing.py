@@ -1,0 +1,143 @@
+"""Process 0's part in changing the number of processes: it moves replicas and retires brokers.
+
+Each step is derived from the current metadata, so an interrupted change resumes where it stopped.
+The steps are ordinary reassignments and replacements: a replica is dropped only once its copy is
+in sync.
+"""
+
+from __future__ import annotations
+
+import shutil
+from typing import TYPE_CHECKING
+
+from streambus_broker.config.features import Feature
+from streambus_broker.config.processes import process_node_id, split_node_id
+from streambus_broker.controller import commands as c
+from streambus_broker.controller import state_machine
+from streambus_broker.controller.brokers import NO_BROKER
+from streambus_broker.controller.reassignment import target_replicas
+from streambus_broker.errors import RefusedError, UncertainError
+from streambus_broker.processes.spreading import spread
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from streambus_broker.controller.balancer import PartitionKey
+    from streambus_broker.partitions.node import Node
+    from streambus_broker.quorum.metadata import MetadataQuorum
+
+_CATCH_UP_S = 2.0
+_MOVES_MAX = 64
+_NO_CLUSTER = "waiting for the cluster's controller"
+
+
+class Resizer:
+    """Answers the supervisor's questions about the cluster, and proposes the changes."""
+
+    def __init__(self, node: Node, quorum: MetadataQuorum) -> None:
+        self._node = node
+        self._quorum = quorum
+
+    def _id(self, index: int) -> int:
+        return process_node_id(self._node.config.node_id, index)
+
+    async def _is_current(self) -> bool:
+        return self._node.registration is not None and await self._quorum.catch_up(_CATCH_UP_S)
+
+    async def growth_obstacle(self, indexes: list[int]) -> str | None:
+        """Why these new processes must not join; empty if they may, None if it is not known yet."""
+        if not await self._is_current():
+            return None
+        state = self._node.state
+        me = state.broker(self._id(0))
+        if state.cluster.level < Feature.FAILURE_DOMAINS.level:
+            # Until then an older release could be started, which knows only process 0.
+            return "more processes start after `streambus cluster upgrade --finalize`"
+        if me.host_id is None:
+            return None
+        if me.replaced_by != NO_BROKER:
+            return "this broker is being replaced"
+        for other in map(state.brokers.get, map(self._id, indexes)):
+            if other is not None and other.host_id != me.host_id:
+                return f"node id {other.broker_id} belongs to another host; remove that broker"
+        return ""
+
+    def is_removed(self, index: int) -> bool:
+        """Whether the cluster has removed a process, which it does only to one without replicas."""
+        state = self._node.state
+        return self._id(index) in state.removed and self._id(index) not in state.brokers
+
+    async def step(self, indexes: list[int], sizes: Mapping[PartitionKey, int]) -> str:
+        """Take a step towards running only these processes; return what is left, or ""."""
+        if not await self._is_current():
+            return _NO_CLUSTER
+        state, kept = self._node.state, list(map(self._id, indexes))
+        for each in kept:
+            record = state.brokers.get(each)
+            if record is not None and record.replaced_by == kept[0]:  # the count was raised again
+                return await self._propose(c.CancelReplace(each), f"keeping broker {each}")
+            if record is None or not (record.is_isr_eligible and record.accepts_replicas):
+                return f"waiting for broker {each}, which is down, read-only or in maintenance"
+        retiring = [
+            each
+            for each, record in state.brokers.items()
+            if split_node_id(each)[0] == kept[0] and each not in kept
+            if record.host_id == self._node.config.host_id
+        ]
+        if left := await self._move_replicas(kept, retiring, sizes):
+            return left
+        for each in retiring:
+            if state.brokers[each].replaced_by == NO_BROKER:
+                return await self._propose(c.ReplaceBroker(each, kept[0]), "removing brokers")
+        return "removing brokers" if retiring else ""
+
+    async def _move_replicas(
+        self, kept: list[int], retiring: list[int], sizes: Mapping[PartitionKey, int]
+    ) -> str:
+        state, local = self._node.state, {*kept, *retiring}
+        records = {
+            (topic.name, number): record
+            for topic in state.topics.values()
+            for number, record in enumerate(topic.partitions)
+            if local.intersection(record.replicas)
+        }
+        plan = spread({key: target_replicas(e) for key, e in records.items()}, kept, retiring)
+        copying = [key for key, each in records.items() if local.intersection(each.adding)]
+        left = f"{len({*plan, *copying})} replicas are left to move" if plan or copying else ""
+        # A moving replica is on the disk twice, and producers need space too.
+        room_bytes = shutil.disk_usage(self._node.config.data_dir).free // 2
+        room_bytes -= sum(sizes.get(key, 0) for key in copying)
+        moves: list[tuple[str, int, tuple[int, ...]]] = []
+        obstacle = ""
+        for key, target in plan.items():
+            if len(moves) + len(copying) >= _MOVES_MAX:
+                break
+            if problem := self._move_obstacle(key, target, room_bytes - sizes.get(key, 0)):
+                obstacle = f"; {key[0]}[{key[1]}]: {problem}"
+            else:
+                room_bytes -= sizes.get(key, 0)
+                moves.append((*key, target))
+        if moves:
+            return await self._propose(c.Reassign(tuple(moves)), left)
+        return left if copying else left + obstacle
+
+    def _move_obstacle(self, key: PartitionKey, target: tuple[int, ...], spare_bytes: int) -> str:
+        record = self._node.state.partition(*key)
+        if record.adding or record.removing:
+            return "another reassignment is in progress"
+        if record.leader == NO_BROKER:
+            return "it has no leader"
+        if spare_bytes < 0:
+            return "its copy needs more than half of the free disk space"
+        try:
+            state_machine.plan(self._node.state, c.Reassign(((*key, target),)))
+        except RefusedError as error:
+            return error.detail
+        return ""
+
+    async def _propose(self, command: c.Command, progress: str) -> str:
+        try:
+            await self._quorum.propose(command)
+        except (RefusedError, UncertainError) as error:
+            return f"{progress}: {error}"
+        return progress
