@@ -11,10 +11,12 @@ import pytest
 
 from streambus_broker import EmbeddedBroker
 from streambus_broker.demo.cluster import ClusterProcesses, local_addresses
-from streambus_client import Admin
+from streambus_broker.demo.server import ServerProcess
+from streambus_client import Admin, TopicPartition
 from tests.cluster.background_load import TOPIC, Loads
 from tests.repository.conftest import ROOT
 from tests.support.command_line import streambus
+from tests.support.waiting import wait_until
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -67,3 +69,42 @@ def test_impossible_restart_fails_with_the_reason(
     with EmbeddedBroker() as running:
         done = streambus("cluster", "restart", *options, address=running.address)
     assert (done.returncode, problem in done.stderr.decode()) == (code, True), done.stderr
+
+
+@pytest.mark.timeout(300)
+def test_a_host_is_restarted_maintained_and_removed_as_one(tmp_path, request, capfd):
+    *addresses, fourth, fifth = local_addresses(5)
+    cluster = ClusterProcesses(str(tmp_path), addresses, TOPIC)
+    request.addfinalizer(cluster.stop)
+    cluster.start()
+    for node, address in (("4", fourth), ("5", fifth)):
+        flags = ("--node-id", node, "--host-id", "big", "--join", addresses[0])
+        server = ServerProcess(str(tmp_path / node), address, flags)
+        request.addfinalizer(server.kill)
+        server.start()
+
+    def run(*arguments, code=0):
+        done = streambus("cluster", *arguments, address=cluster.address)
+        assert done.returncode == code, done.stderr
+        return done.stderr.decode()
+
+    def on_host():
+        return [each for each in admin.describe_cluster().members if each.host_id]
+
+    with Admin(cluster.address) as admin:
+        wait_until(lambda: len(on_host()) == 2)
+        admin.create_topic(TOPIC, partitions=5)
+        before = max(each.epoch for each in on_host())
+        again = f"{sys.executable} -m streambus_client -b {cluster.address} cluster restart"
+        said = run("restart", "4", "5", "--run", again + " --host {host_id}")
+        said += capfd.readouterr().err
+        assert said.count("restarting host big (1 of 1)") == 2  # the inner command ran once
+        assert all(each.epoch > before for each in on_host())
+
+        admin.reassign({TopicPartition(TOPIC, 0): (4, 5, 1)})
+        wait_until(lambda: not admin.describe_cluster().troubles)
+        assert "would stop writes" in run("restart", "--run", "false", code=8)
+        run("maintenance", "--host", "big")
+        assert [each.leaders for each in on_host()] == [0, 0]
+        run("remove-host", "big", "--yes")
+        assert not on_host()

@@ -24,9 +24,9 @@ def test_new_broker_replaces_old_one() -> None:
     apply(state, register(4))
     before = part(state).replicas
     for old in before:
-        (move,) = broker_replacement.plan(state, old, 4)
+        (move,) = broker_replacement.plan(state, c.ReplaceBroker(old, 4))
         assert move.target == tuple(4 if each == old else each for each in before)
-    assert broker_replacement.plan(state, 4, 1) == []  # it holds nothing
+    assert broker_replacement.plan(state, c.ReplaceBroker(4, 1)) == []  # it holds nothing
 
 
 def test_replicas_already_on_the_new_broker_move_to_a_third() -> None:
@@ -34,7 +34,7 @@ def test_replicas_already_on_the_new_broker_move_to_a_third() -> None:
     held = part(state).replicas
     (outside,) = {1, 2, 3, 4} - set(held)
     old, new = held[1], held[2]
-    (move,) = broker_replacement.plan(state, old, new)
+    (move,) = broker_replacement.plan(state, c.ReplaceBroker(old, new))
     assert move.target == tuple(outside if each == old else each for each in held)
 
 
@@ -42,7 +42,7 @@ def test_replacement_is_refused_without_a_third_broker() -> None:
     state = cluster(3)
     old, new = part(state).replicas[:2]
     with pytest.raises(RefusedError, match="add one, or lower the replication factor"):
-        broker_replacement.plan(state, old, new)
+        broker_replacement.plan(state, c.ReplaceBroker(old, new))
 
 
 def test_invalid_replacement_is_refused_and_changes_nothing() -> None:

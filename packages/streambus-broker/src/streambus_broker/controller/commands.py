@@ -325,6 +325,20 @@ class ReplaceBroker:
     new_id: int
 
 
+@_command(35, Feature.FAILURE_DOMAINS)
+class ReplaceHost:
+    """Replace all brokers of a host, in one step so that no replica moves between them.
+
+    Attributes:
+        old_id: Any broker of the host.
+        new_ids: The brokers that are preferred for its replicas. The first one is recorded as the
+            replacement, and is preferred for the voter role.
+    """
+
+    old_id: int
+    new_ids: tuple[int, ...]
+
+
 @_command(14)
 class CancelReplace:
     """Cancel a replacement; partitions that have not finished moving stay where they were."""
@@ -844,6 +858,7 @@ Command = (
     | TakeProducerIds
     | SetVote
     | ReplaceBroker
+    | ReplaceHost
     | CancelReplace
     | SetClusterSettings
     | AlterSettings

@@ -327,9 +327,7 @@ def _set_factor(state: ClusterState, command: c.SetReplicationFactor) -> Metadat
 
 def _replace_broker(state: ClusterState, command: c.ReplaceBroker) -> MetadataDelta:
     changed: dict[str, dict[int, PartitionRecord]] = {}
-    for name, number, record, target in broker_replacement.plan(
-        state, command.old_id, command.new_id
-    ):
+    for name, number, record, target in broker_replacement.plan(state, command):
         changed.setdefault(name, {})[number] = _move(state, name, record, target)
     old = state.broker(command.old_id)._replace(replaced_by=command.new_id)
     return MetadataDelta(_with_changed(state, changed), brokers=(old,))

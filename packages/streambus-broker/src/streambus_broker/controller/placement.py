@@ -90,10 +90,10 @@ class Placer:
             replicas += (self._take(allowed, len(replicas), rotation),)
         return replicas
 
-    def substitute(self, rest: tuple[int, ...], preferred: int) -> int | None:
-        """Choose a broker to join the replicas ``rest``: ``preferred``, if the rule allows it."""
+    def substitute(self, rest: tuple[int, ...], *preferred: int) -> int | None:
+        """Choose a broker to join the replicas ``rest``: a preferred one, if the rule allows it."""
         allowed = self._allowed(rest, needs_live=True)
-        return self._take(allowed & {preferred} or allowed, len(rest), 0) if allowed else None
+        return self._take(allowed & set(preferred) or allowed, len(rest), 0) if allowed else None
 
     def trim(
         self,
@@ -162,9 +162,9 @@ class Placer:
 class Level6Placer(Placer):
     """The choices of releases up to cluster level 6, which their metadata logs depend on."""
 
-    def substitute(self, rest: tuple[int, ...], preferred: int) -> int | None:
+    def substitute(self, rest: tuple[int, ...], *preferred: int) -> int | None:
         """Choose ``preferred`` in any rack, unless it is among the replicas ``rest``."""
-        return super().substitute(rest, preferred) if preferred in rest else preferred
+        return super().substitute(rest, *preferred) if preferred[0] in rest else preferred[0]
 
     def _allowed(self, replicas: tuple[int, ...], *, needs_live: bool) -> Set[int]:
         del needs_live

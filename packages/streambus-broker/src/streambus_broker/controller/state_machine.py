@@ -241,6 +241,7 @@ _HANDLERS: dict[type, Callable[..., MetadataDelta]] = {
     c.UseJoinToken: join_tokens.use,
     c.ChangeSchemas: _change_schemas,
     c.ReplaceBroker: broker_replacement.begin,
+    c.ReplaceHost: broker_replacement.begin,
     c.CancelReplace: broker_replacement.cancel,
     c.CreateTopic: topics.create,
     c.AlterTopic: links.alter_topic,

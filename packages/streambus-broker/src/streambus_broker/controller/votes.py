@@ -19,6 +19,8 @@ Rules:
 - When a broker is replaced, a single membership change transfers its voter role to the replacement.
   Then the old broker is removed. If the old broker was awaiting promotion to voter, the replacement
   is promoted instead. Another learner gets the role if that spreads the voters better.
+- Brokers that are replaced on one host are removed only when all of them are empty. A removed
+  broker exits, which may stop the host's service.
 - A controller that is being replaced transfers leadership first. If no other voter can become the
   leader, the replacement is first added as an extra voter.
 """
@@ -176,12 +178,17 @@ def _spread_voters(state: ClusterState, status: Status, ready: set[int]) -> Quor
 
 
 def _vote_successor(state: ClusterState, status: Status, old: BrokerRecord) -> int:
-    """The broker that takes over the voter role of a broker that is being replaced."""
-    voters = set(status.membership.voters)
-    if old.broker_id not in voters or old.replaced_by in voters:
+    """The broker that takes over the voter role of a broker that is being replaced.
+
+    If every candidate's host has a voter, the result is a voter, so that the quorum shrinks.
+    """
+    rest, domains = set(status.membership.voters) - {old.broker_id}, state.failure_domains()
+    if old.replaced_by in rest:
         return old.replaced_by
-    candidates = {old.replaced_by, *_ready_learners(state, status)}
-    best = state.failure_domains().farthest(voters - {old.broker_id}, candidates)
+    candidates = {old.replaced_by}
+    if old.broker_id in status.membership.voters:
+        candidates |= _ready_learners(state, status)
+    best = domains.farthest(rest, domains.on_other_hosts(rest, candidates)) or rest
     return old.replaced_by if old.replaced_by in best else min(best)
 
 
@@ -220,6 +227,8 @@ def _replace(state: ClusterState, status: Status, old: BrokerRecord) -> QuorumSt
     node_id, successor = NodeId(old.broker_id), NodeId(_vote_successor(state, status, old))
     replacement = state.brokers.get(successor)
     if node_id in status.membership.voters:
+        if old.vote and successor != old.replaced_by:  # the replacement would be promoted too
+            return QuorumStep(command=c.SetVote(node_id, wanted=None))
         changes = [Change(ChangeKind.LEARNER, node_id)]
         if successor not in status.membership.voters:
             if not _is_caught_up(status, successor):
@@ -240,7 +249,18 @@ def _replace(state: ClusterState, status: Status, old: BrokerRecord) -> QuorumSt
         old.vote and replacement is not None and not replacement.vote
     ):  # the old broker was awaiting promotion, for example after a disk replacement
         return QuorumStep(command=c.SetVote(successor, wanted=True))
+    if _is_host_draining(state, status, old):
+        return NO_STEP
     return QuorumStep(command=c.RemoveBroker(node_id))
+
+
+def _is_host_draining(state: ClusterState, status: Status, broker: BrokerRecord) -> bool:
+    """Whether a broker that is being replaced on the same host still has replicas or a vote."""
+    return any(
+        each in status.membership.voters or any(hosted_partitions(state, each))
+        for each in state.failure_domains().hosts[broker.broker_id]
+        if state.brokers[each].replaced_by != NO_BROKER
+    )
 
 
 def stale_members(state: ClusterState, membership: Membership) -> list[NodeId]:

@@ -61,7 +61,7 @@ def member_changed(request: Any, state: ClusterState) -> dict[str, Any] | None:
 
 def replacement_changed(request: Any, state: ClusterState) -> dict[str, Any] | None:
     """Describe the replaced broker and its replacement, for the audit log."""
-    if request.action == "plan":
+    if request.action in ("plan", "plan_host"):
         return None
     both = _describe_broker(request.old_id, state) | _describe_broker(request.new_id, state)
     return {"action": request.action} | both

@@ -172,7 +172,7 @@ class OperationsApi:
             raise RefusedError(ErrorCode(response.error), f"broker {broker_id}: {response.detail}")
 
     async def replace(self, call: Call, request: ReplaceBrokerRequest) -> ReplaceBrokerResponse:
-        """Handle REPLACE_BROKER: manage the replacement of one broker by another."""
+        """Handle REPLACE_BROKER: manage the replacement of a broker or a host."""
         del call
         try:
             moves = await self._replace(request)
@@ -182,17 +182,21 @@ class OperationsApi:
 
     async def _replace(self, request: ReplaceBrokerRequest) -> list[PlannedMove]:
         state, old_id, new_id = self._node.state, request.old_id, request.new_id
-        command: c.ReplaceBroker | c.CancelReplace
+        command: c.ReplaceBroker | c.ReplaceHost | c.CancelReplace
         if request.action == "cancel":
             moves = broker_replacement.plan_cancellation(state, old_id)
             command = c.CancelReplace(old_id)
         elif request.action in ("begin", "plan"):
-            moves = broker_replacement.plan(state, old_id, new_id)
             command = c.ReplaceBroker(old_id, new_id)
+            moves = broker_replacement.plan(state, command)
+        elif request.action in ("begin_host", "plan_host"):
+            voters = self._quorum.membership.voters
+            command = broker_replacement.host_replacement(state, old_id, new_id, voters)
+            moves = broker_replacement.plan(state, command)
         else:
             problem = f"action {request.action[:40]!r} is unknown"
             raise RefusedError(ErrorCode.INVALID_REQUEST, problem)
-        if request.action != "plan":
+        if request.action not in ("plan", "plan_host"):
             await self._quorum.propose(command)
         return [
             PlannedMove(each.topic, each.number, each.record.replicas, each.target)

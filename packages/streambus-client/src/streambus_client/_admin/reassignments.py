@@ -184,7 +184,15 @@ def replace_broker(
     old_id = validate_node_id(old_id)
     new_id = new_id if action == "cancel" else validate_node_id(new_id)
     request = ReplaceBrokerRequest(action, old_id, new_id)
-    subject = f"replacing broker {old_id}"
+    return (
+        yield from request_replacement(session, request, f"replacing broker {old_id}", deadline)
+    )
+
+
+def request_replacement(
+    session: Session, request: ReplaceBrokerRequest, subject: str, deadline: float
+) -> Operation[tuple[ReplicaMove, ...]]:
+    """Send a replacement request to the controller; return the moves."""
     response = yield from request_controller(session, request, subject, _error_of, deadline)
     return _moves(response.moves)
 

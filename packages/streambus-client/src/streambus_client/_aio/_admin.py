@@ -27,6 +27,7 @@ from streambus_client._admin.groups import (
     list_groups,
     reset_offsets,
 )
+from streambus_client._admin.hosts import HostAction, alter_host, cancel_host_removal, remove_host
 from streambus_client._admin.links import (
     alter_link,
     link_status,
@@ -441,6 +442,48 @@ class AsyncAdmin(AsyncClient):
         return await self._run(
             replace_broker(self._session, "cancel", old_id, -1, self._deadline())
         )
+
+    async def alter_host(self, host_id: str, action: HostAction) -> tuple[int, ...]:
+        """Change every broker of a host, and return their node ids.
+
+        After a failure, some of the brokers may be changed; repeat the call.
+
+        Args:
+            host_id: the host, as in ``ClusterMember.host_id``.
+            action: ``maintenance_on``, ``maintenance_off`` or ``restart``; see ``alter_member``.
+
+        Raises:
+            BrokerError: there is no such host, or the change was rejected.
+            BrokerUnreachableError: no broker responded in time.
+        """
+        return await self._run(alter_host(self._session, host_id, action, self._deadline()))
+
+    async def remove_host(
+        self, host_id: str, *, to: str | None = None, dry_run: bool = False
+    ) -> tuple[ReplicaMove, ...]:
+        """Move all replicas and the vote off a host, then remove its brokers.
+
+        All moves start, or none does. They continue in the background, as for ``replace_broker``.
+
+        Args:
+            host_id: the host to remove, alive or dead.
+            to: the host that takes over, as far as the placement rule allows; None for all others.
+            dry_run: only report the planned moves.
+
+        Raises:
+            BrokerError: there is no such host, or too few hosts would remain for a topic.
+            BrokerUnreachableError: no broker responded in time.
+        """
+        return await self._run(remove_host(self._session, host_id, to, dry_run, self._deadline()))
+
+    async def cancel_host_removal(self, host_id: str) -> tuple[ReplicaMove, ...]:
+        """Keep a host that is being removed: unfinished moves are undone.
+
+        Raises:
+            BrokerError: there is no such host, or it is not being removed.
+            BrokerUnreachableError: no broker responded in time.
+        """
+        return await self._run(cancel_host_removal(self._session, host_id, self._deadline()))
 
     async def alter_cluster(
         self, settings: Mapping[str, object | None] | None = None

@@ -141,6 +141,8 @@ class ReplaceBrokerRequest(NamedTuple):
     """Move all duties of one broker to another, then remove the old broker.
 
     ``action``: ``begin``, ``plan`` (only return the plan) or ``cancel`` (``new_id`` is ignored).
+    ``begin_host`` and ``plan_host`` apply to the whole hosts of both brokers; a ``new_id`` of -1
+    then stands for all other hosts.
     """
 
     action: str

@@ -9,6 +9,7 @@ import typer
 from streambus_client import Admin, ClusterMember, ReplicaMove, TopicPartition
 from streambus_client._addresses import Address
 from streambus_client._admin.cluster import MemberAction
+from streambus_client._admin.hosts import HostAction, members_on
 from streambus_client._cli import _cluster_health as checking
 from streambus_client._cli._admin import open_admin
 from streambus_client._cli._copy_progress import copies_as_json, copy_rows, summarize_progress
@@ -213,7 +214,7 @@ def remove(
 ) -> None:
     """Remove a broker permanently.
 
-    The broker must not hold any replicas: see `streambus cluster replace`.
+    The broker must not hold any replicas: see `streambus cluster replace` and `remove-host`.
     """
     with open_admin(brokers, timeout_s) as admin:
         _warn_of_ca_key(admin, node)
@@ -235,19 +236,31 @@ def transfer_leader(
 
 
 def maintenance(
-    node: Node,
+    node: Annotated[
+        int | None, typer.Argument(metavar="[NODE]", help="Node id of the broker.")
+    ] = None,
+    host: Annotated[
+        str | None, typer.Option("--host", metavar="HOST_ID", help="All brokers of this host.")
+    ] = None,
     off: Annotated[bool, typer.Option("--off", help="End maintenance mode.")] = False,
     output: OutputOption = Output.table,
     brokers: Brokers = DEFAULT_BROKERS,
     timeout_s: TimeoutS = 10.0,
 ) -> None:
-    """Put a broker in maintenance mode.
+    """Put a broker or a host in maintenance mode.
 
     Keeps leadership and new replicas away from the broker. --off ends maintenance mode.
     """
-    action: MemberAction = "maintenance_off" if off else "maintenance_on"
+    action: HostAction = "maintenance_off" if off else "maintenance_on"
     outcome = f"is {'out of' if off else 'in'} maintenance"
-    _alter(node, action, outcome, output, open_admin(brokers, timeout_s))
+    if node is not None and host is None:
+        _alter(node, action, outcome, output, open_admin(brokers, timeout_s))
+    elif host is not None and node is None:
+        with open_admin(brokers, timeout_s) as admin:
+            changed = admin.alter_host(host, action)
+        _report_change(host, output, action=action, outcome=outcome, brokers=changed)
+    else:
+        raise typer.BadParameter("pass either NODE or --host")
 
 
 def rebalance(
@@ -372,12 +385,55 @@ def replace(
             print_message(f"broker {old} is being replaced; see `streambus cluster copies`")
 
 
-def _warn_of_ca_key(admin: Admin, leaving: int) -> None:
+def remove_host(
+    host: Annotated[str, typer.Argument(metavar="HOST_ID", help="The host, running or not.")],
+    to: Annotated[
+        str | None,
+        typer.Option("--to", metavar="HOST_ID", help="The host that takes over. [all others]"),
+    ] = None,
+    cancel: Annotated[bool, typer.Option("--cancel", help="Cancel the removal.")] = False,
+    dry_run: Annotated[bool, typer.Option("--dry-run", help="Only show the plan.")] = False,
+    wait: Wait = True,
+    yes: Yes = False,
+    output: OutputOption = Output.table,
+    brokers: Brokers = DEFAULT_BROKERS,
+    timeout_s: TimeoutS = 10.0,
+) -> None:
+    """Remove or replace all brokers of a host.
+
+    Moves every replica, the leaderships and the vote to other hosts, and then removes the brokers.
+
+    The cluster finishes the change even if this command is interrupted.
+    """
+    if cancel and (dry_run or to is not None):
+        raise typer.BadParameter("--cancel cannot be combined with --to or --dry-run")
+    with open_admin(brokers, timeout_s) as admin:
+        if cancel:
+            moves = admin.cancel_host_removal(host)
+            outcome = f"stays; the moves of {len(moves)} partition(s) are undone"
+            _report_change(host, output, action="cancel", outcome=outcome, partitions=len(moves))
+            return
+        nodes = [each.node_id for each in members_on(admin.describe_cluster(), host)]
+        _show_moves(admin.remove_host(host, to=to, dry_run=True), output, begun=False)
+        _warn_of_ca_key(admin, *nodes)
+        if dry_run:
+            return
+        confirm(f"Remove host {host} with its {len(nodes)} broker(s)?", yes=yes)
+        admin.remove_host(host, to=to)
+        if wait:
+            for node in nodes:
+                _watch(admin, node)
+        else:
+            print_message(f"host {host} is being removed; see `streambus cluster copies`")
+
+
+def _warn_of_ca_key(admin: Admin, *leaving: int) -> None:
     """Warn if no remaining broker is known to be able to renew certificates."""
     holders = admin.cluster_health().ca_key_holders
-    if holders is None or set(holders) - {leaving}:
+    if holders is None or set(holders) - set(leaving):
         return
-    fact = f"only broker {leaving} has ca.key" if holders else "no broker is known to have ca.key"
+    named = ", ".join(map(str, holders))
+    fact = f"only broker {named} has ca.key" if holders else "no broker is known to have ca.key"
     print_message(
         f"WARNING: {fact}. Without it the brokers cannot renew their certificates: copy"
         " security/ca.key into the data directory of a broker that stays"
@@ -462,12 +518,13 @@ def _alter(node: int, action: MemberAction, outcome: str, output: Output, admin:
     _report_change(node, output, action=action, outcome=outcome)
 
 
-def _report_change(node: int, output: Output, **facts: object) -> None:
-    """Report a change to a broker, as a sentence or as JSON."""
+def _report_change(subject: int | str, output: Output, **facts: object) -> None:
+    """Report a change to a broker (a node id) or a host (a host id), as a sentence or as JSON."""
+    kind = "host" if isinstance(subject, str) else "broker"
     if output is Output.table:
-        print_message(f"broker {node} {facts['outcome']}")
+        print_message(f"{kind} {subject} {facts['outcome']}")
     else:
-        write_object({"broker": node, **facts}, output)
+        write_object({kind: subject, **facts}, output)
 
 
 for command in (
@@ -476,6 +533,7 @@ for command in (
     demote,
     replace,
     remove,
+    remove_host,
     maintenance,
     rebalance,
     transfer_leader,

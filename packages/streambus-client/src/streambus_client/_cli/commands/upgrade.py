@@ -3,12 +3,14 @@
 import shlex
 import subprocess
 import time
+from collections.abc import Sequence
 from typing import Annotated
 
 import typer
 
 from streambus_client import Admin, ClusterDescription, ClusterMember
 from streambus_client._addresses import Address
+from streambus_client._admin.hosts import members_on
 from streambus_client._cli._admin import open_admin
 from streambus_client._cli._options import (
     DEFAULT_BROKERS,
@@ -26,6 +28,7 @@ from streambus_client.inputs import options
 
 _POLL_INTERVAL_S = 0.2
 _HEALTHY_STATES = ("alive", "maintenance")
+_SHARED_HOST_CODES = ("replicas_share_host", "voters_share_host")
 
 
 def restart(
@@ -33,12 +36,17 @@ def restart(
         list[int] | None,
         typer.Argument(metavar="[NODE...]", help="Brokers to restart. [all live brokers]"),
     ] = None,
+    hosts: Annotated[
+        list[str] | None,
+        typer.Option("--host", metavar="HOST_ID", help="Restart this host's brokers; repeatable."),
+    ] = None,
     run: Annotated[
         str | None,
         typer.Option(
             "--run",
             metavar="COMMAND",
-            help="Command that restarts a broker; {node}, {host} and {port} are substituted.",
+            help="Command that restarts a broker; {host_id}, {node}, {host} and {port} are"
+            " substituted. It runs once for a host if it is the same for all its brokers.",
         ),
     ] = None,
     brokers: Brokers = DEFAULT_BROKERS,
@@ -48,11 +56,11 @@ def restart(
             "--timeout",
             parser=options.seconds(1),
             metavar="SECONDS",
-            help="Maximum time to wait for each broker.",
+            help="Maximum time to wait for each host.",
         ),
     ] = 600.0,
 ) -> None:
-    """Perform a rolling restart.
+    """Perform a rolling restart, host by host.
 
     After each restart, waits until all brokers are alive and all replicas are in sync, so that no
     send fails. The controller restarts last. By default a broker restarts itself with the currently
@@ -64,28 +72,62 @@ def restart(
         for node in nodes or ():
             if node not in known:
                 raise typer.BadParameter(f"there is no broker {node} in this cluster")
-        chosen = sorted(nodes or known, key=lambda node: (node == cluster.controller, node))
-        for done, node in enumerate(chosen, 1):
-            # Use the broker's current epoch: it may have re-registered since the command began.
-            member = next((each for each in cluster.members if each.node_id == node), known[node])
-            print_message(f"restarting broker {node} ({done} of {len(chosen)})")
+        named = {each.node_id for name in hosts or () for each in members_on(cluster, name)}
+        chosen = named.union(nodes or ()) or set(known)
+        rounds = _rounds(admin, cluster, chosen, run)
+        for done, together in enumerate(rounds, 1):
+            # Use the current epochs: a broker may have re-registered since the command began.
+            known |= {each.node_id: each for each in cluster.members}
+            members = [known[e] for e in sorted(together, key=lambda e: e == cluster.controller)]
+            subject = f"host {members[0].host_id}" if together[1:] else f"broker {together[0]}"
+            print_message(f"restarting {subject} ({done} of {len(rounds)})")
             if run is None:
-                admin.alter_member(node, "restart")
+                for each in members:
+                    admin.alter_member(each.node_id, "restart")
             else:
-                _run(run, member)
-            cluster = _wait_until_healthy(admin, timeout_s, member)
+                for command in dict.fromkeys(_command(run, each) for each in members):
+                    _run(command)
+            cluster = _wait_until_healthy(admin, timeout_s, members)
     print_message(f"{len(chosen)} broker(s) restarted; all replicas are in sync")
 
 
-def _run(template: str, member: ClusterMember) -> None:
-    """Restart a broker with the command given by ``--run``."""
-    facts = {"node": member.node_id, "host": member.host, "port": member.port}
+def _rounds(
+    admin: Admin, cluster: ClusterDescription, chosen: set[int], run: str | None
+) -> list[list[int]]:
+    """Group the chosen brokers into those that restart together, the controller's group last."""
+    members = [each for each in cluster.members if each.node_id in chosen]
+    hosts: dict[object, list[ClusterMember]] = {}
+    for each in members:
+        hosts.setdefault(each.host_id or each.node_id, []).append(each)
+    warnings = admin.cluster_health().warnings if len(hosts) < len(members) else ()
+    groups = list(hosts.values())
+    if any(each.code in _SHARED_HOST_CODES for each in warnings):
+        problem = "replicas or voters share a host (see `streambus cluster health`)"
+        if run is not None and any(len({_command(run, e) for e in g}) < len(g) for g in groups):
+            print_message(f"{problem}, so restarting it would stop writes; nothing is restarted")
+            raise typer.Exit(int(ExitCode.CHECK_FAILED))
+        print_message(f"{problem}, so brokers restart one at a time")
+        groups = [[each] for each in members]
+    rounds = [[each.node_id for each in group] for group in groups]
+    return sorted(rounds, key=lambda together: cluster.controller in together)
+
+
+def _command(template: str, member: ClusterMember) -> tuple[str, ...]:
+    """The command given by ``--run``, for one broker."""
+    facts = {
+        "node": member.node_id, "host": member.host, "port": member.port,
+        "host_id": member.host_id or member.host,
+    }  # fmt: skip
     try:
-        command = [part.format(**facts) for part in shlex.split(template)]
+        return tuple(part.format(**facts) for part in shlex.split(template))
     except (ValueError, KeyError, IndexError) as error:
         raise typer.BadParameter(
-            f"--run: {error}; {{node}}, {{host}} and {{port}} stand for the broker"
+            f"--run: {error}; {{node}}, {{host}} and {{port}} stand for the broker,"
+            " and {host_id} for its host"
         ) from error
+
+
+def _run(command: Sequence[str]) -> None:
     try:
         done = subprocess.run(  # noqa: S603 - the operator's command
             command, check=False, stdin=subprocess.DEVNULL
@@ -100,9 +142,9 @@ def _run(template: str, member: ClusterMember) -> None:
 
 
 def _wait_until_healthy(
-    admin: Admin, timeout_s: float, restarted: ClusterMember | None = None
+    admin: Admin, timeout_s: float, restarted: Sequence[ClusterMember] = ()
 ) -> ClusterDescription:
-    """Wait until the cluster is healthy and the restarted broker has registered again."""
+    """Wait until the cluster is healthy and the restarted brokers have registered again."""
     deadline, reported, reported_s = time.monotonic() + timeout_s, "", time.monotonic()
     while True:
         try:
@@ -122,10 +164,10 @@ def _wait_until_healthy(
         time.sleep(_POLL_INTERVAL_S)
 
 
-def _problem(cluster: ClusterDescription, restarted: ClusterMember | None) -> str | None:
+def _problem(cluster: ClusterDescription, restarted: Sequence[ClusterMember]) -> str | None:
     """Return the reason why it is not yet safe to restart a broker; None if it is safe."""
     for each in cluster.members:
-        if restarted and each.node_id == restarted.node_id and each.epoch == restarted.epoch:
+        if any((each.node_id, each.epoch) == (old.node_id, old.epoch) for old in restarted):
             return f"broker {each.node_id} has not restarted yet"
         if each.state not in _HEALTHY_STATES:
             return f"broker {each.node_id} is {each.state}"
@@ -146,7 +188,7 @@ def upgrade(
 ) -> None:
     """Show or finalize an upgrade.
 
-    First install the new release on one broker at a time; a downgrade is still possible. New
+    First install the new release on one host at a time; a downgrade is still possible. New
     features are enabled when the upgrade is finalized, by --finalize or automatically after a day.
     --finalize exits with code 8 if a broker's release blocks the upgrade.
     """
@@ -164,10 +206,11 @@ def upgrade(
             )
             admin.alter_cluster({"level": target})
             cluster = admin.describe_cluster()
+    has_hosts = any(each.host_id for each in cluster.members)
     rows = [
         {
             "node": each.node_id, "address": str(Address(each.host, each.port)),
-            "state": each.state,
+            **({"host": each.host_id} if has_hosts else {}), "state": each.state,
             "release": releases.get(each.node_id) or None,
             "levels": f"{each.level_min} to {each.level_max}" if each.level_max > 0 else None,
             "commit": commits.get(each.node_id) or None,
@@ -189,11 +232,13 @@ def _upgrade_status(cluster: ClusterDescription) -> str:
     if cluster.level < 1:
         return "the controller runs a release without cluster levels: upgrade it, too"
     newest = max(each.level_max for each in cluster.members)
-    old = [str(each.node_id) for each in cluster.members if each.level_max < newest]
+    old = [each for each in cluster.members if each.level_max < newest]
     if old:
+        unit = "host" if all(each.host_id for each in old) else "broker"
+        names = dict.fromkeys(str(e.host_id if unit == "host" else e.node_id) for e in old)
         return (
-            f"level {cluster.level}; broker {', '.join(old)} has an older release: install the new"
-            " one there, and restart it"
+            f"level {cluster.level}; {unit} {', '.join(names)} has an older release: install the"
+            " new one there, and restart it"
         )
     if newest > cluster.level:
         return (
