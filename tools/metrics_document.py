@@ -19,6 +19,8 @@ These metrics appear in addition:
 
 - With TLS: `streambus_certificate_expires_seconds` (label `kind`), `streambus_audit_entries_total`,
   and `streambus_audit_problem` (1 while the audit log cannot be written).
+- With [several processes](../operations/processes.md): `streambus_process_up`,
+  `streambus_process_crashes_total`, and the label `process` on each process's series.
 - On the controller, once a [backup](../operations/backup.md) has begun:
 
 | Metric | Meaning |

@@ -102,7 +102,9 @@ def _panel(number: int, row: Panel) -> dict[str, Any]:
                 "refId": chr(65 + at),
                 "datasource": SOURCE,
                 "expr": scope_to_cluster(expression),
-                "legendFormat": legend,
+                "legendFormat": legend
+                if " by (" in expression
+                else legend.replace("{{instance}}", "{{instance}} {{process}}"),
             }
             for at, (expression, legend) in enumerate(row.curves)
         ],

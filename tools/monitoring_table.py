@@ -123,7 +123,8 @@ TABLE = (
 "them.",
             ),
             AlertRule(
-                "StreambusBrokerDown", f"up{_BROKER_JOBS} == 0", "5m", False,
+                "StreambusBrokerDown",
+                f"up{_BROKER_JOBS} == 0 or streambus_process_up == 0", "5m", False,
                 "{{ $labels.instance }} does not respond.",
                 "Check that the broker is running, and read its log.",
             ),

@@ -46,7 +46,11 @@ from streambus_broker.liveness.log_comparison import LogComparison
 from streambus_broker.liveness.losses import write_clean_shutdown
 from streambus_broker.liveness.outage import CHECK_INTERVAL_S as OUTAGE_CHECK_S
 from streambus_broker.liveness.outage import OutageLogger, outage_reason
-from streambus_broker.liveness.registration import IncompatibleReleaseError, Registration
+from streambus_broker.liveness.registration import (
+    IncompatibleReleaseError,
+    Registration,
+    RemovedBrokerError,
+)
 from streambus_broker.liveness.storage_watch import CHECK_INTERVAL_S, StorageWatch
 from streambus_broker.liveness.unclean_elections import UNCLEAN_CHECK_S, UncleanElections
 from streambus_broker.log.store import LogStore
@@ -616,7 +620,8 @@ class Broker(BrokerAliases):
         self._fail(self._directory.damage(error))
 
     def _fail(self, error: Exception) -> None:
-        self._logger.error("fail", str(error), category="cluster")
+        if not (self.call_supervisor and isinstance(error, RemovedBrokerError)):  # it logs that
+            self._logger.error("fail", str(error), category="cluster")
         self.failure = error
         self.failed.set()
 

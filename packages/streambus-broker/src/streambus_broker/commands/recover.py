@@ -11,6 +11,7 @@ from streambus_broker.commands.confirmation import confirm
 from streambus_broker.commands.output import Output, OutputOption, write_json
 from streambus_broker.environment import Environment
 from streambus_broker.errors import BrokerError, RecoveryError
+from streambus_broker.processes.layout import Layout
 from streambus_broker.recovery.directory_reader import read_survivor
 from streambus_broker.recovery.plan import make_plan
 from streambus_broker.recovery.report import describe, format_report
@@ -77,9 +78,18 @@ def recover(
 def _read(paths: list[str]) -> tuple[list[Survivor], list[Survey]]:
     """Read the data directories and survey files named on the command line.
 
-    Return the local directories, and a survey (a summary of a broker's data) for every broker.
+    Return the local directories, and a survey (a summary of a broker's data) for every broker. A
+    data directory stands for all of its processes.
     """
-    survivors = [read_survivor(each, Environment()) for each in paths if os.path.isdir(each)]
+    named = [each for each in paths if os.path.isdir(each)]
+    real_paths = set(map(os.path.realpath, named))
+    nested = [path for each in named for path in Layout(each).used_directories()]
+    survivors = [read_survivor(each, Environment()) for each in named]
+    survivors += (
+        read_survivor(each, Environment())
+        for each in nested
+        if os.path.realpath(each) not in real_paths
+    )
     surveys = [each.survey for each in survivors]
     if len({each.identity.storage_id for each in surveys}) < len(surveys):
         raise RecoveryError(

@@ -173,8 +173,8 @@ class ClusterProcesses:
         return all(set(one.in_sync) == set(one.replicas) for one in partitions)
 
 
-def local_addresses(count: int) -> list[str]:
-    """Return local addresses with free ports.
+def local_addresses(count: int, consecutive: int = 1) -> list[str]:
+    """Return local addresses with free ports, each the first of ``consecutive`` free ones.
 
     The ports are below the ephemeral port range (Linux: 32768 and up). So no outgoing connection
     takes a port before its broker has started, or while it restarts. The ports are reserved for a
@@ -184,11 +184,13 @@ def local_addresses(count: int) -> list[str]:
     with contextlib.ExitStack() as stack:
         addresses: list[str] = []
         while len(addresses) < count:
-            probe = stack.enter_context(contextlib.closing(socket.socket()))
-            with contextlib.suppress(OSError):  # the port is in use
-                probe.bind(("127.0.0.1", choice.choice(_PORTS)))
-                _reserve(probe)
-                addresses.append(f"127.0.0.1:{probe.getsockname()[1]}")
+            first = choice.choice(_PORTS)
+            with contextlib.suppress(OSError):  # a port is in use
+                for port in range(first, first + consecutive):
+                    probe = stack.enter_context(contextlib.closing(socket.socket()))
+                    probe.bind(("127.0.0.1", port))
+                    _reserve(probe)
+                addresses.append(f"127.0.0.1:{first}")
         return addresses
 
 

@@ -14,11 +14,14 @@ from typing import TYPE_CHECKING, Any
 
 import msgpack
 
+from streambus_broker.errors import ProcessError
+
 if TYPE_CHECKING:
     import socket
     from collections.abc import Callable, Mapping
 
 _READ_BYTES = 256 * 1024
+_ENDED = "the process has ended"
 
 
 class Exit(IntEnum):
@@ -52,10 +55,11 @@ class Channel:
         """Call a handler at the other end, and return its result.
 
         Raises:
-            ConnectionError: The other process has ended, or its handler failed.
+            ConnectionError: The other process has ended.
+            ProcessError: The handler failed.
         """
         if self._socket.fileno() < 0:
-            raise ConnectionError("has ended")
+            raise ConnectionError(_ENDED)
         number = next(self._numbers)
         self._calls[number] = response = asyncio.get_running_loop().create_future()
         self._outgoing.put_nowait(_pack(number, name, arguments))
@@ -64,7 +68,7 @@ class Channel:
         finally:
             del self._calls[number]
         if problem:
-            raise ConnectionError(problem)
+            raise ConnectionError(problem) if problem == _ENDED else ProcessError(problem)
         return result
 
     async def serve(self) -> None:
@@ -90,7 +94,7 @@ class Channel:
             writer.close()
             self._socket.close()
             for number in self._calls:
-                self._complete(number, "has ended", None)
+                self._complete(number, _ENDED, None)
 
     def _complete(self, number: int, problem: str, result: Any) -> None:
         if (response := self._calls.get(number)) and not response.done():
@@ -105,7 +109,7 @@ class Channel:
             result = self._handlers[name](*arguments)
             body = "", await result if inspect.isawaitable(result) else result
         except Exception as error:  # noqa: BLE001 - the caller reports it
-            body = f"failed: {error!r}", None
+            body = f"{name} failed: {error!r}", None
         self._outgoing.put_nowait(_pack(number, None, body))
 
 

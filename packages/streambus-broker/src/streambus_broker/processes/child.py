@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, TextIO
 
 from streambus_broker._version import BUILD
 from streambus_broker.config.processes import ASSIGNMENT_VARIABLE
+from streambus_broker.errors import ProcessError
 from streambus_broker.processes.channel import Channel, Exit
 
 if TYPE_CHECKING:
@@ -99,10 +100,10 @@ class Child:
         self.silent_since_s = self.silent_since_s or asyncio.get_running_loop().time()
         try:
             result = await asyncio.wait_for(self._channel.call(name, *arguments), timeout_s)
-        except TimeoutError:
+        except (TimeoutError, ConnectionError):
             return None
-        except ConnectionError as error:
-            self._logger.warning("supervise", f"no answer to {name}: process {self.index} {error}")
+        except ProcessError as error:
+            self._logger.error("supervise", str(error), category="internal", process=self.index)
             result = None
         self.silent_since_s = None
         return result

@@ -43,14 +43,18 @@ class Layout:
         paths = {index: self._folder / str(index) for index in range(1, PROCESSES_MAX)}
         return {0: self._root} | {i: path for i, path in paths.items() if os.path.lexists(path)}
 
+    def used_directories(self) -> list[str]:
+        """The data directories in which a process has stored anything."""
+        return [str(e) for e in self.directories().values() if os.path.exists(e / "meta/CURRENT")]
+
     def check_complete(self) -> None:
         """Refuse to start a new cluster beside the data of a former one.
 
         Raises:
             StoredStateError: Other processes have data, and process 0 has none.
         """
-        used = [i for i, path in self.directories().items() if (path / "meta/CURRENT").exists()]
-        if used and 0 not in used:
+        used = self.used_directories()
+        if used and str(self._root) not in used:
             problem = f"has data in {FOLDER}/, but the metadata of its first process is gone"
             remedy = (
                 "restore meta/ and data/, name its cluster with --join, or see `streambus recover`"

@@ -77,7 +77,7 @@ class Resizer:
             if record is not None and record.replaced_by == kept[0]:  # the count was raised again
                 return await self._propose(c.CancelReplace(each), f"keeping broker {each}")
             if record is None or not (record.is_isr_eligible and record.accepts_replicas):
-                return f"waiting for broker {each}, which is down, read-only or in maintenance"
+                return f"waiting for broker {each} to register and accept replicas"
         retiring = [
             each
             for each, record in state.brokers.items()
@@ -103,7 +103,7 @@ class Resizer:
         }
         plan = spread({key: target_replicas(e) for key, e in records.items()}, kept, retiring)
         copying = [key for key, each in records.items() if local.intersection(each.adding)]
-        left = f"{len({*plan, *copying})} replicas are left to move" if plan or copying else ""
+        left = f"replicas left to move: {len({*plan, *copying})}" if plan or copying else ""
         # A moving replica is on the disk twice, and producers need space too.
         room_bytes = shutil.disk_usage(self._node.config.data_dir).free // 2
         room_bytes -= sum(sizes.get(key, 0) for key in copying)

@@ -223,6 +223,7 @@ class Supervisor:
     async def _step(self) -> str:
         """Take the next step; return what is left to do, or ""."""
         first = self._children[0]
+        self._obstacle = self._obstacle if self._unstarted else ""
         await self._discard_removed()
         if self._unstarted:
             new = sorted(self._unstarted)

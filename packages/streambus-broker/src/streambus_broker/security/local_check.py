@@ -11,6 +11,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 from cryptography.x509.oid import NameOID
 
+from streambus_broker.config.processes import FOLDER
 from streambus_broker.security.authority import BRIDGE_FILE
 from streambus_client.inputs.pem import read_pem
 from streambus_protocol import NamedTuple
@@ -57,7 +58,8 @@ def check_folder(folder: Path, now: dt.datetime) -> Iterator[CheckResult]:
 
 def check_data(data_dir: Path) -> Iterator[CheckResult]:
     """Check that other users of this machine cannot read a broker's data."""
-    for name, what in (("data", "records"), ("meta", "metadata"), ("audit", "audit log")):
+    folders = {"data": "records", "meta": "metadata", "audit": "audit log", FOLDER: "processes"}
+    for name, what in folders.items():
         folder = data_dir / name
         if folder.exists():
             yield CheckResult(what, "", str(folder), _permission_problem(folder, data_dir))
