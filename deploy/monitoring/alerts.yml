@@ -59,7 +59,7 @@ groups:
           summary: "The storage of {{ $value }} broker(s) rejects writes."
           description: "Free space on their disks, or replace them: streambus cluster members names them."
       - alert: StreambusBrokerDown
-        expr: "up{job=~\"streambus.*\", job!~\".*-groups\"} == 0"
+        expr: "up{job=~\"streambus.*\", job!~\".*-groups\"} == 0 or streambus_process_up == 0"
         for: 5m
         labels: {severity: warning}
         annotations:
