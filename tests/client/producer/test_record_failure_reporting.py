@@ -6,6 +6,7 @@ the refused record. An exception from a signal handler within that callback had 
 
 from __future__ import annotations
 
+import gc
 import threading
 from contextlib import suppress
 from functools import partial
@@ -58,6 +59,15 @@ def test_flush_raises_after_many_failures_that_the_program_has_seen(address: str
             producer.flush()
 
 
+@pytest.fixture
+def no_garbage_collection():
+    """A waiting program collects nothing, so a connection in a cycle would exhaust the pool."""
+    gc.disable()
+    yield
+    gc.enable()
+
+
+@pytest.mark.usefixtures("no_garbage_collection")
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")
 def test_no_exception_lets_a_transaction_commit_without_a_refused_record(address: str) -> None:
     def end(transaction: Transaction) -> None:

@@ -130,4 +130,7 @@ class ProduceExchange:
         failure = as_client_error(error)
         self.pipeline.end_all(failure)
         if failure is not error:
-            raise error
+            try:
+                raise error
+            finally:
+                del error  # a cycle through its traceback would keep a borrowed connection
