@@ -10,7 +10,7 @@ import pytest
 from streambus_broker.log.producers import ProducerLimits, ProducerStates
 from streambus_broker.testing import SimulatedCluster
 from streambus_client import Admin, AsyncAdmin, AsyncConsumer, AsyncProducer, Consumer, Producer
-from streambus_client._producer import transactions as client_transactions
+from streambus_client._producer import transaction_ids
 from streambus_client.errors import ClientError
 from streambus_protocol import ErrorCode
 from tests.cluster.batches import header_of
@@ -28,7 +28,7 @@ WAIT_S_MAX = 60.0
 def test_producer_survives_sequence_exhaustion(
     client: RawClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(client_transactions, "TRANSACTIONS_PER_PRODUCER", 2)
+    monkeypatch.setattr(transaction_ids, "TRANSACTIONS_PER_PRODUCER", 2)
     host, port = client.socket.getpeername()
     with Producer(f"{host}:{port}") as producer:
         for number in range(7):

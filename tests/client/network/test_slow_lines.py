@@ -76,7 +76,7 @@ def test_leader_is_checked_while_a_write_is_blocked(shell, line, far):
             await maybe_await(admin.describe_topic("t"))
             line.silent.add(far)
             with pytest.raises(RequestTimedOutError):
-                await maybe_await(admin._run(large_call(far, 2, leader_check=check)))
+                await maybe_await(admin._run(large_call(far, 4, leader_check=check)))
 
     run_on(shell, scenario)
     assert checks

@@ -30,7 +30,9 @@ class _State(StrEnum):
 
 def jobs(
     name: Annotated[str, typer.Argument(metavar="GROUP", help="The queue's group.")],
-    state: Annotated[_State, typer.Option(help="Which jobs to list.")] = _State.running,
+    state: Annotated[
+        _State, typer.Option(metavar="running|delayed|dead", help="Which jobs to list.")
+    ] = _State.running,
     topic: Annotated[
         str | None, typer.Option("--topic", metavar="TOPIC", help="Only this topic.")
     ] = None,
