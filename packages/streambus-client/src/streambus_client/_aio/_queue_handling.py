@@ -250,12 +250,12 @@ class AsyncHandlingClient(AsyncQueueClient, TypedReader):
                 self._core.hazards.on_result(result, Hazard.FUTURE_ACCEPTED)
             self._core.hazards.check_output()
             return
-        for half in task.halves() if action is Action.SPLIT else ():
-            if run.stopping:
-                self._finish(half, RETURN)
-            else:
-                await self._handle(run, half)
-                self._finish(half, ACCEPT)
+        if action is Action.SPLIT:
+            for half in task.halves():
+                if not (run.stopping or half.has_lost_lock):
+                    await self._handle(run, half)
+                    self._finish(half, ACCEPT)
+            self._finish(task, RETURN)  # the records that no half has handled
 
     async def _on_failure(
         self, run: Run | None, task: QueueTask, error: Exception, records: list[Record[Any, Any]]

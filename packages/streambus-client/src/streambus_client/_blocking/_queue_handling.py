@@ -244,12 +244,12 @@ class HandlingClient(QueueClient, TypedReader):
                 self._core.hazards.on_result(result, Hazard.FUTURE_ACCEPTED)
             self._core.hazards.check_output()
             return
-        for half in task.halves() if action is Action.SPLIT else ():
-            if run.stopping:
-                self._finish(half, RETURN)
-            else:
-                self._handle(run, half)
-                self._finish(half, ACCEPT)
+        if action is Action.SPLIT:
+            for half in task.halves():
+                if not (run.stopping or half.has_lost_lock):
+                    self._handle(run, half)
+                    self._finish(half, ACCEPT)
+            self._finish(task, RETURN)  # the records that no half has handled
 
     def _on_failure(
         self, run: Run | None, task: QueueTask, error: Exception, records: list[Record[Any, Any]]

@@ -403,7 +403,7 @@ class QueueCore:
             outcome, when = RETURN, ""
             if action is Action.FAIL and run is not None:
                 run.fail(error)
-        elif kind == AcknowledgeType.REJECT or attempt >= self.fetcher.attempts_max:
+        elif kind == AcknowledgeType.REJECT or task.latest_attempt >= self.fetcher.attempts_max:
             action, when = Action.SPLIT if len(task.records) > 1 else Action.GIVE_UP, ""
         if action is not Action.SPLIT:
             self.ledger.finish(task, outcome)

@@ -163,6 +163,7 @@ class Delivery:
         claim: The fetch that has claimed the partition for these records.
         last: The record that identifies the delivery in a claim; None if it cannot be claimed.
         was_detached: Whether outcomes have had to wait for a claim.
+        oldest_ms: A record with an earlier timestamp had the same offset before a purge.
         started: When the program received each unacknowledged record, by offset; oldest first.
         outcomes: The offsets whose acknowledgements are not sent yet.
         is_batched: Whether the program has received some of its records together with others.
@@ -184,6 +185,7 @@ class Delivery:
     claim: Exchange
     last: Record | None
     was_detached: bool = False
+    oldest_ms: float = -math.inf
     started: dict[int, float] = field(default_factory=dict)
     outcomes: dict[Outcome, list[int]] = field(default_factory=dict)
     is_batched: bool = False

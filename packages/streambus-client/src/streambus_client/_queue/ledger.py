@@ -147,6 +147,7 @@ class Ledger:
             owners.update(added)
             self._deliveries[delivery] = None
             if self._lost and any(record[:3] in self._lost for record in records):
+                delivery.oldest_ms = min(record.timestamp_ms for record in records)
                 self._give_to_running(delivery, now)
             if delivery.unstarted:
                 self.ready.append(delivery)
@@ -237,7 +238,7 @@ class Ledger:
         """
         try:
             delivery = self._owners[record[:2]][record[2]]
-            if record[2] in delivery.started:
+            if record[2] in delivery.started and record[3] >= delivery.oldest_ms:
                 return delivery
         except KeyError:
             pass

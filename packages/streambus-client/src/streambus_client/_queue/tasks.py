@@ -84,6 +84,12 @@ class QueueTask:
         pairs = zip(self.records, self.deliveries, strict=False)  # `decode` takes no lock
         return any(record.offset in delivery.lost for record, delivery in pairs)
 
+    @property
+    def latest_attempt(self) -> int:
+        """The highest attempt that an outcome would end; a record may have been delivered again."""
+        pairs = zip(self.records, self.deliveries, strict=True)
+        return max(each.successors.get(record.offset, each).attempt for record, each in pairs)
+
     def take_failures(self) -> dict[tuple[str, int, int], ClientError]:
         """Return this task's failed acknowledgements, once."""
         return {
@@ -94,7 +100,7 @@ class QueueTask:
         }
 
     def halves(self) -> list[QueueTask]:
-        """Bisect the records that have no outcome yet."""
+        """Bisect the records that have no outcome yet, and have kept their locks."""
         records, deliveries = self.records, self.deliveries
         held = [at for at, each in enumerate(records) if each.offset in deliveries[at].started]
         return [
