@@ -105,7 +105,8 @@ class SharePartition:
         if settings.order != self._settings.order:
             self.close(ErrorCode.STALE_QUEUE_STATE, "the queue's order has changed")
         elif settings is not self._settings:
-            self._settings, self.state.settings = settings, settings.for_queue(self._kind)
+            self._settings = settings
+            self.state.change_settings(settings.for_queue(self._kind))
         return not self.closed
 
     def close(self, code: ErrorCode, detail: str) -> None:
@@ -185,9 +186,11 @@ class SharePartition:
             if not part.has_more:
                 break
             part = await store.read(self.owner, part.pages[-1].number + 1, create=False)
-        if state.settings.order == "key":
-            while not state.release_due(context.now_ms()):
-                await time_slice.yield_if_expired()
+        is_ordered = state.settings.order == "key"
+        # A running record is still stored with its delay, and cannot be reclaimed while it waits.
+        while (is_ordered or part.holders) and not state.release_due(context.now_ms()):
+            await time_slice.yield_if_expired()
+        if is_ordered:
             await time_slice.run(self._scanner.load_keys())
             await time_slice.run(state.restore_order())
         self._spawn(lambda: self.writer.run(self.wake))
@@ -425,9 +428,9 @@ class SharePartition:
         return bool(self.state.table.counts[SUSPECT]) and not self.closed
 
     @property
-    def has_isolated(self) -> bool:
-        """Whether a suspect could have its last attempt now."""
-        return bool(self.state.table.counts[ISOLATED]) and not (self.closed or self.writer.problem)
+    def isolated_count(self) -> int:
+        """How many suspects could have their last attempt now."""
+        return 0 if self.closed or self.writer.problem else self.state.table.counts[ISOLATED]
 
     @property
     def limit(self) -> str:

@@ -9,6 +9,8 @@ Rules:
        the member for another leader. So two leaders never wait for each other.
     4. A reservation is a lease, and a broker that does not respond is skipped. So a failed broker
        stops neither the member nor the record.
+    5. For each record, the leader waits for one busy member, and for one more every minute. The
+       others continue, and are asked again every second. So a record does not stop all members.
 
 The members take no part in this, so it holds for Kafka's clients too.
 """
@@ -18,6 +20,7 @@ from __future__ import annotations
 import asyncio
 from contextlib import suppress
 from dataclasses import dataclass
+from itertools import takewhile
 from typing import TYPE_CHECKING
 from weakref import WeakValueDictionary
 
@@ -37,6 +40,8 @@ MemberKey = tuple[str, str]
 
 _LEASE_MS = 3_000
 _TIMEOUT_S = 1.0
+_ASK_AGAIN_S = 1.0
+_NEXT_MEMBER_S = 60.0
 _PAUSE_S_MIN, _PAUSE_S_MAX = 0.005, 0.25
 _SKIPPED = ReserveMemberResponse(is_granted=True, holds_locks=False)
 
@@ -48,10 +53,12 @@ class _Reservation:
     Attributes:
         partitions: The partitions of the member's latest fetch.
         active_s: When the member last fetched, or held a lock.
+        began_s: When the reservation began.
     """
 
     partitions: list[SharePartition]
     active_s: float
+    began_s: float
 
 
 class Reservations:
@@ -74,8 +81,9 @@ class Reservations:
         if (own := self._own.get(session)) is not None:
             own.partitions, own.active_s = partitions, self._node.loop.time()
             return session.is_reserved and not session.holds_suspect
-        if any(each.has_isolated for each in partitions):
-            self._own[session] = own = _Reservation(partitions, self._node.loop.time())
+        has_isolated = any(each.isolated_count for each in partitions)
+        if has_isolated and (now_s := self._node.loop.time()) >= session.reservable_s:
+            self._own[session] = own = _Reservation(partitions, now_s, now_s)
             self._jobs.spawn(self._keep(member, session, own))
             return False
         return not self.is_reserved_elsewhere(member)
@@ -95,6 +103,9 @@ class Reservations:
                 acknowledged.clear()
                 if not await self._reserve(member) or session.holds_locks:
                     own.active_s = self._node.loop.time()
+                    if not session.is_reserved and self._has_enough_members_before(own):
+                        session.reservable_s = own.active_s + _ASK_AGAIN_S
+                        break
                 elif not session.is_reserved:
                     session.is_reserved = True
                     session.wake()
@@ -118,8 +129,19 @@ class Reservations:
         return (
             is_active
             and not session.is_closed
-            and any(each.has_isolated for each in own.partitions)
+            and any(each.isolated_count for each in own.partitions)
         )
+
+    def _has_enough_members_before(self, own: _Reservation) -> bool:
+        """Whether earlier reservations will take all isolated records of a member's partitions."""
+        wanted = {each for each in own.partitions if each.isolated_count}
+        waiting = sum(
+            own.active_s - other.began_s < _NEXT_MEMBER_S
+            and not session.holds_suspect
+            and wanted.issubset(other.partitions)
+            for session, other in takewhile(lambda item: item[1] is not own, self._own.items())
+        )
+        return waiting >= sum(each.isolated_count for each in wanted)
 
     async def _reserve(self, member: MemberKey) -> bool:
         """Return whether all brokers have reserved the member, and it has no lock at the others."""

@@ -49,6 +49,7 @@ class Session:
         suspect_in: The partition of the last suspect that it acquired.
         shrinks_retries: Whether the broker must split failed batches, because the client does not.
         is_reserved: Whether its member holds and gets nothing but this broker's isolated records.
+        reservable_s: The earliest time for its next reservation.
         acknowledged: During a reservation, an event that each acknowledgement sets.
     """
 
@@ -63,6 +64,7 @@ class Session:
         "is_reserved",
         "member_id",
         "partitions",
+        "reservable_s",
         "shrinks_retries",
         "suspect_in",
     )
@@ -73,6 +75,7 @@ class Session:
         self.fetch: PendingFetch | None = None
         self.fetch_count = self.extra_records = self.holder_id = 0
         self.is_closed = self.is_reserved = self.shrinks_retries = False
+        self.reservable_s = 0.0
         self.acknowledged: asyncio.Event | None = None
         self.suspect_in: SharePartition | None = None
 

@@ -97,7 +97,7 @@ class QueueState:
         count_markers: Counts the offsets of a range that are known to hold no record.
 
     Attributes:
-        settings: May be replaced, unless ``order`` differs.
+        settings: The current settings; see `change_settings`.
         cursor: The first offset that was not read yet. Advance it after `add`.
         table: The tracked records.
         lock_deadline_s: No lock expires before this time.
@@ -176,6 +176,16 @@ class QueueState:
         counts, totals = self.table.counts, QueueTotals(**self._totals)
         lost = sum(counts) - counts[DEAD] + self.count_unread(end_offset)
         return QueueProgress(-1, -1, totals._replace(expired=totals.expired + lost), -1)
+
+    def change_settings(self, settings: GroupSettings) -> None:
+        """Apply settings with the same ``order``. They may change which attempts are the last."""
+        earlier, self.settings = self.settings, settings
+        suspects = sorted(self._suspects) if settings.attempts_max != earlier.attempts_max else ()
+        for page, index in filter(None, map(self.table.find, suspects)):
+            if page.states[index] in (SUSPECT, ISOLATED):
+                self._make_available(page, index)
+            elif page.states[index] == ACQUIRED:
+                self.clear_suspect(page.base + page.slots[index])
 
     # --- loading and storing -------------------------------------------------------------------
 
@@ -384,8 +394,7 @@ class QueueState:
                 self._lock(*lock[:4], now_s, lock.since_s)
             return
         if ack.type == AcknowledgeType.RETURN:
-            for page, index in self._find_all(offsets):
-                self._retry(page, index, max(ack.delay_ms, 0), now_ms)
+            self._return(offsets, max(ack.delay_ms, 0), now_ms)
             return
         if ack.delay_ms == ABANDONED:
             self._lose(offsets, ack.reason or "abandoned in its last attempt", now_ms)
@@ -434,7 +443,7 @@ class QueueState:
         self._held_suspects.pop(owner, None)
         held = self._unlock(lambda lock: lock.owner is owner)
         if is_clean:
-            self._return(held)
+            self._return(held, 0, now_ms)
         else:
             self._lose(held, "the member disconnected", now_ms)
 
@@ -451,9 +460,12 @@ class QueueState:
             assert found is not None, "a locked record is tracked"
             yield found
 
-    def _return(self, offsets: Iterable[int]) -> None:
+    def _return(self, offsets: Iterable[int], wait_ms: int, now_ms: int) -> None:
         for page, index in self._find_all(offsets):
-            self._make_available(page, index)
+            if (offset := page.base + page.slots[index]) in self.succeeded:
+                self.accept(offset, offset + 1)
+            else:
+                self._retry(page, index, wait_ms, now_ms)
 
     def _lose(self, offsets: Iterable[int], reason: str, now_ms: int) -> None:
         suspect_from = min(_SUSPECT_FROM_FAILURES, self.settings.attempts_max - 1)
