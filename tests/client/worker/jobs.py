@@ -42,7 +42,9 @@ def note(name, detail=None):
 
 def handle(record):
     name = record.value.decode().strip()
-    note(name, subprocess.Popen(["sleep", "300"]).pid if name == "hang" else None)
+    if name == "hang":
+        kept.append(subprocess.Popen(["sleep", "300"]))
+    note(name, kept[-1].pid if name == "hang" else None)
     match name:
         case "segfault":
             resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
@@ -67,6 +69,14 @@ def handle(record):
         case "pool":
             with multiprocessing.get_context("fork").Pool(1) as pool:
                 assert pool.map(abs, [-1]) == [1]
+        case "fork":
+            for leave in (lambda: sys.exit(7), lambda: 1 / 0, lambda: None):
+                if not (pid := os.fork()):
+                    leave()
+                    return
+                note("code", os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]))
+        case "flags":
+            note("flags", [sys.flags.utf8_mode, sys.stdout.write_through])
         case "wait":
             while not Path("go").exists():
                 time.sleep(0.01)

@@ -23,6 +23,7 @@ from tests.support.command_line import end, start, streambus
 from tests.support.ports import free_ports
 from tests.support.waiting import wait_until
 
+PYTHON = (sys.executable,)
 QUEUE = "--queue mail"
 GROUP = "--group billing --attempts 2 --dead-letters dead"
 both_kinds = pytest.mark.parametrize("kind", [QUEUE, GROUP], ids=["queue", "group"])
@@ -50,9 +51,9 @@ class Site:
             for name in names:
                 producer.send("jobs", name.encode())
 
-    def start(self, options=QUEUE, handler="jobs:handle", topic="jobs", processes=1):
+    def start(self, options=QUEUE, handler="jobs:handle", topic="jobs", processes=1, python=PYTHON):
         line = f"worker {handler} -t {topic} --processes {processes} --http {self.port} {options}"
-        command = sys.executable, "-P", "-W", "error", "-m", "streambus_client", *line.split()
+        command = *python, "-P", "-W", "error", "-m", "streambus_client", *line.split()
         with (self.folder / "log").open("a") as log:
             worker = subprocess.Popen(
                 [*command, "-b", self.broker.address], cwd=self.folder, stderr=log
@@ -106,6 +107,12 @@ def site(streambus_broker, tmp_path):
 def stop(worker):
     worker.terminate()
     assert worker.wait(60) == 0
+
+
+def python_after(statements):
+    """A Python command that inherits the effect of some statements."""
+    program = f"{statements}; os.execv(sys.argv[1], sys.argv[1:])"
+    return *PYTHON, "-c", f"import ctypes, os, signal, sys; {program}", *PYTHON
 
 
 def wait_dead(*pids):
@@ -178,6 +185,34 @@ def test_nothing_outlives_a_killed_parent(site):
     (call,) = site.calls(1)
     worker.kill()
     wait_dead(call.pid, call.detail)
+
+
+def test_handler_gets_the_interpreter_flags_and_the_exit_codes_of_its_forks(site):
+    site.send("fork", "flags")
+    site.start(python=(*PYTHON, "-u", "-X", "utf8"))
+    assert [each.detail for each in site.calls(6)] == [None, 7, 1, 0, None, [1, True]]
+
+
+def test_parent_reaps_the_orphans_that_it_inherits(site):
+    site.send("hang")
+    site.start(python=python_after("ctypes.CDLL(None).prctl(36, 1)"))  # PR_SET_CHILD_SUBREAPER
+    (call,) = site.calls(1)
+    os.kill(call.pid, signal.SIGKILL)
+    wait_until(lambda: not Path(f"/proc/{call.detail}").exists(), "the orphan's removal", 60)
+    wait_until(lambda: "was killed by SIGKILL" in site.log())
+
+
+@pytest.mark.parametrize(("action", "cause"), [("SIG_DFL", "SIGHUP"), ("SIG_IGN", "SIGTERM")])
+def test_sighup_drains_unless_it_is_ignored(site, action, cause):
+    site.send("wait")
+    worker = site.start(python=python_after(f"signal.signal(signal.SIGHUP, signal.{action})"))
+    site.calls(1)
+    worker.send_signal(signal.SIGHUP)
+    assert site.get("/health/live")[0] == 200
+    worker.terminate()
+    (site.folder / "go").touch()
+    assert worker.wait(60) == 0
+    assert f"{cause}: draining" in site.log()
 
 
 def test_sigterm_to_every_process_finishes_the_job_and_takes_no_other(site):

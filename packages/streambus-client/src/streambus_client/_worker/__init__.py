@@ -9,6 +9,7 @@ Rules:
     2. A child has one job at a time, so its death has one possible culprit.
     3. A child leads a process group, which is killed when the child or the parent ends.
 
-The pools of ``concurrent.futures`` and ``multiprocessing`` fail every job, or hang, when a child
-dies, and cannot kill a single job.
+The pools of ``concurrent.futures``, loky and ``multiprocessing`` fail every job, or hang, when a
+child dies, and cannot kill a single job. Those of Pebble and billiard can, but they unpickle the
+application's exceptions in the parent, and have no memory limit for a running job.
 """

@@ -11,8 +11,9 @@ import signal
 import socket
 import sys
 import threading
+import traceback
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NoReturn
 
 from streambus_client._group.retries import ATTEMPT
 from streambus_client._worker.application import Application, describe_load_error
@@ -86,6 +87,7 @@ def _set_up_signals() -> None:
 
 def _serve(channel: socket.socket, application: Application) -> None:
     runner: asyncio.Runner | None = None
+    pid = os.getpid()
     try:
         while True:
             if runner is not None:
@@ -98,11 +100,28 @@ def _serve(channel: socket.socket, application: Application) -> None:
                     runner = runner or _new_runner()
                     runner.run(call, context=contextvars.copy_context())
             except BaseException as error:  # noqa: BLE001 - sys.exit fails only its job, too
+                if os.getpid() != pid:
+                    _exit_fork(error)
                 failure = Failure.of(error)
+            if os.getpid() != pid:
+                _exit_fork(SystemExit())
             channel.sendall(encode(failure))
     finally:
         if runner is not None:
             runner.close()
+
+
+def _exit_fork(error: BaseException) -> NoReturn:
+    """End a process that a handler forked. Like ``multiprocessing``, skip the child's cleanup."""
+    code = 1
+    try:
+        if isinstance(error, SystemExit) and isinstance(error.code, int | None):
+            code = (error.code or 0) & 0xFF
+        else:
+            traceback.print_exception(error)
+        sys.stdout.flush()
+    finally:
+        os._exit(code)
 
 
 def _new_runner() -> asyncio.Runner:

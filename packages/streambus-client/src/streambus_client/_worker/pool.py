@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 from streambus_client._group.retries import ATTEMPT, Postpone
 from streambus_client._worker.limits import Ending, Reason
 from streambus_client._worker.metrics import Counts
-from streambus_client._worker.process import EXIT_S, Exit, spawn
+from streambus_client._worker.process import EXIT_S, Exit, reap_orphans, spawn
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -78,6 +78,7 @@ class Pool:
         self._limits = limits
         self._on_failure = on_failure
         self._idle: list[Child] = []
+        self._pids = [0] * size  # of each supervisor's latest child
         self._changed = asyncio.Event()
         self._supervisors: list[asyncio.Task[None]] = []
         self._has_started = self._is_closing = False
@@ -88,7 +89,9 @@ class Pool:
         Raises:
             StartError: A child could not.
         """
-        self._supervisors = [asyncio.create_task(self._supervise()) for _ in range(self._size)]
+        self._supervisors = [
+            asyncio.create_task(self._supervise(slot)) for slot in range(self._size)
+        ]
         await self._wait_for_idle(self._size)
         self._has_started = True
 
@@ -164,12 +167,13 @@ class Pool:
 
     # --- Children ---------------------------------------------------------------------------------
 
-    async def _supervise(self) -> None:
+    async def _supervise(self, slot: int) -> None:
         """Run one child after another."""
         failures = 0
         while not self._is_closing:
             try:
                 async with spawn() as process:
+                    self._pids[slot] = process.pid
                     await self._load(process)
                     failures = 0
                     await self._watch(Child(process, self._measure(process)))
@@ -211,6 +215,7 @@ class Pool:
                 child.ending = self._limits.during_job(monotonic() - child.busy_since, added_bytes)
                 if child.ending is not None:
                     process.abort()
+            reap_orphans(self._pids)
             await asyncio.wait([process.ended], timeout=_CHECK_S)
         self.children.remove(child)
         if child in self._idle:

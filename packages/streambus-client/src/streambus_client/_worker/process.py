@@ -7,6 +7,7 @@ import mmap
 import os
 import signal
 import socket
+import subprocess
 import sys
 from contextlib import ExitStack, asynccontextmanager, suppress
 from typing import TYPE_CHECKING, Any, NamedTuple
@@ -14,7 +15,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from streambus_client._worker.messages import LENGTH, decode, encode
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator
+    from collections.abc import AsyncIterator, Container
 
 EXIT_S = 5.0
 """The time for a child's ``atexit`` functions and threads."""
@@ -130,6 +131,18 @@ class ChildProcess(asyncio.Protocol):
         self._loop.call_later(EXIT_S, self.kill)
 
 
+def reap_orphans(child_pids: Container[int]) -> None:
+    """Reap the handlers' subprocesses, which the parent inherits as process 1 of a container.
+
+    asyncio reaps the children themselves, because it needs their exit codes.
+    """
+    if sys.platform == "linux":
+        flags = os.WEXITED | os.WNOHANG | os.WNOWAIT
+        with suppress(ChildProcessError):
+            while (ended := os.waitid(os.P_ALL, 0, flags)) and ended.si_pid not in child_pids:
+                os.waitpid(ended.si_pid, 0)
+
+
 @asynccontextmanager
 async def spawn() -> AsyncIterator[ChildProcess]:
     """Run a child during a block. It is a new interpreter, which inherits no lock or connection.
@@ -145,8 +158,11 @@ async def spawn() -> AsyncIterator[ChildProcess]:
         ours.callback(os.close, held_fd)
         theirs.callback(os.close, lifeline_fd)
         program = _PROGRAM.format(path=sys.path, channel=channel_fd, lifeline=lifeline_fd)
+        flags = subprocess._args_from_interpreter_flags()  # type: ignore[attr-defined]  # as multiprocessing does
+        if getattr(sys.stdout, "write_through", False):
+            flags.append("-u")
         process = await asyncio.create_subprocess_exec(
-            *(sys.executable, "-c", program),
+            *(sys.executable, *flags, "-c", program),
             stdin=asyncio.subprocess.DEVNULL,
             pass_fds=(channel_fd, lifeline_fd),
             process_group=0,
