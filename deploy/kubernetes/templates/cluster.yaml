@@ -351,9 +351,9 @@ spec:
               path: "/health/live"
               port: "http"
               scheme: {{ if .Values.securitySecret }}"HTTPS"{{ else }}"HTTP"{{ end }}
-            timeoutSeconds: 5
+            timeoutSeconds: 30
             periodSeconds: 10
-            failureThreshold: 6
+            failureThreshold: 4
           lifecycle:
             preStop:
               exec:

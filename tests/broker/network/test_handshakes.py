@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from streambus_broker.network.handshakes import CONCURRENT_MAX, PER_ITERATION_MAX, HandshakeLimiter
+from streambus_broker.network.listener import bind
 from streambus_broker.network.tls_port import TlsPort
 
 if TYPE_CHECKING:
@@ -49,6 +50,33 @@ def test_handshakes_are_limited_in_total_and_per_loop_iteration() -> None:
         assert handshakes.under_way == 0
 
     asyncio.run(shake_many())
+
+
+def test_neither_the_first_nor_the_last_client_waits_for_a_burst():
+    handshakes, order = HandshakeLimiter(1000), []
+
+    async def shake(index):
+        async with handshakes.place():
+            order.append(index)
+
+    async def burst():
+        tasks = [asyncio.create_task(shake(index)) for index in range(1000)]
+        await asyncio.sleep(0)
+        tasks[500].cancel()
+        await asyncio.wait(tasks, timeout=60)
+
+    asyncio.run(burst())
+    assert (order[:2], len(order)) == ([0, 999], 999)
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="other systems limit the backlog to 128")
+def test_burst_fits_into_the_listen_backlog():
+    listener, _ = bind("127.0.0.1:0", "listen")
+    with listener:
+        for _ in range(1000):
+            with socket.socket() as client:
+                client.settimeout(10)
+                assert client.connect_ex(listener.getsockname()) == 0
 
 
 def test_slot_is_freed_immediately_even_if_its_timer_is_overdue() -> None:

@@ -25,7 +25,6 @@ if TYPE_CHECKING:
     from streambus_broker.partitions.node import Node
     from streambus_broker.security.credentials import Credentials
 
-_BACKLOG = 2048
 _HANDSHAKES_PER_ITERATION = 16
 _HANDSHAKE_STALL_S = 3 * STALL_S
 """Longer than for a connection, because the evicted client gets no status."""
@@ -69,7 +68,6 @@ class HttpPort(TlsPort):
         make: Callable[[], asyncio.BaseProtocol],
         limits: PortLimits,
     ) -> None:
-        listener.listen(_BACKLOG)
         # Handshakes are only paced: stalled ones must delay neither probes nor the data port.
         pacing = HandshakeLimiter(limits.connections_max, _HANDSHAKES_PER_ITERATION)
         super().__init__(listener, pacing, node.config.handshake_timeout_ms / 1000)

@@ -191,7 +191,10 @@ def _probes() -> dict[str, Any]:
         # up.
         "startupProbe": _probe("/health/started", periodSeconds=2, failureThreshold=450),
         "readinessProbe": _probe("/health/ready", periodSeconds=5, failureThreshold=2),
-        "livenessProbe": _probe("/health/live", periodSeconds=10, failureThreshold=6),
+        # On a full port the probe waits in the listen backlog, and a restart would add load.
+        "livenessProbe": _probe(
+            "/health/live", timeoutSeconds=30, periodSeconds=10, failureThreshold=4
+        ),
     }
 
 

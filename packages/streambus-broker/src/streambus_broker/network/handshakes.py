@@ -7,6 +7,7 @@ once, and established connections must not wait for all of them.
 from __future__ import annotations
 
 import asyncio
+from collections import deque
 from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING
 
@@ -39,7 +40,7 @@ class HandshakeLimiter:
         self.under_way = 0
         self._per_iteration_max = per_iteration_max
         self._slots = asyncio.Semaphore(concurrent_max)
-        self._started_count = 0
+        self._waiting: deque[asyncio.Future[None]] = deque()
 
     @asynccontextmanager
     async def place(self) -> AsyncIterator[None]:
@@ -61,15 +62,24 @@ class HandshakeLimiter:
 
         timer = loop.call_later(_SLOT_TIMEOUT_S, give_back)
         try:
-            while self._started_count >= self._per_iteration_max:  # noqa: ASYNC110 - it is the next turn that counts
-                await asyncio.sleep(0)
-            if not self._started_count:
-                loop.call_soon(self._reset_started_count)
-            self._started_count += 1
+            if not self._waiting:
+                loop.call_soon(self._start_some)
+            self._waiting.append(turn := loop.create_future())
+            await turn
             yield
         finally:
             timer.cancel()
             give_back()
 
-    def _reset_started_count(self) -> None:
-        self._started_count = 0
+    def _start_some(self) -> None:
+        """Start the oldest and the newest handshakes in turn.
+
+        A health probe looks like any client until its handshake is over. In this order it does not
+        wait for an earlier burst, and no client starves.
+        """
+        waiting = self._waiting
+        for index in range(min(self._per_iteration_max, len(waiting))):
+            if not (turn := waiting.pop() if index % 2 else waiting.popleft()).cancelled():
+                turn.set_result(None)
+        if waiting:
+            asyncio.get_running_loop().call_soon(self._start_some)

@@ -7,7 +7,8 @@ import socket
 from streambus_broker.config.addresses import join_address, split_address
 from streambus_broker.errors import AddressInUseError
 
-_BACKLOG = 128
+_BACKLOG = 2048
+"""After a failover all clients come at once, and a dropped SYN is resent only after a second."""
 
 
 def bind(address: str, setting: str, others: tuple[str, ...] = ()) -> tuple[socket.socket, str]:
