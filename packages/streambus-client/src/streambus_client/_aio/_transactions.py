@@ -347,8 +347,9 @@ class AsyncTransaction:
             await self._abort(error)
             if consumption is None or not (consumption.redelivers and can_redeliver(error)):
                 raise
-            if self._consumer is not None:
-                self._consumer._check_open()  # closing it aborts, and nothing is redelivered to it
+            if IS_ASYNC:  # a signal handler may close a blocking consumer, which is no error
+                assert self._consumer is not None
+                self._consumer._check_open()
             _log.warning("a transaction failed; its input records will be redelivered: %s", error)
         else:
             self._notify_consumer(self.committed)
