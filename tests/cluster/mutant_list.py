@@ -291,8 +291,8 @@ _ELECTION = [
         "fenced-broker-leads",
         "controller.registration",
         "_deactivate",
-        "electable = state.electable(broker)",
-        "electable = state.electable()",
+        "_succession(state, broker)",
+        "_succession(state, state.brokers[broker.broker_id])",
         "nobody is elected where a broker is fenced",
     ),
     Mutant(

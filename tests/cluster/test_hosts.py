@@ -1,13 +1,19 @@
-"""Maintenance and removal of hosts that run several brokers."""
+"""Clusters whose hosts run several brokers."""
 
 import asyncio
 
 import pytest
 
+from streambus_broker.controller.brokers import BrokerRecord
+from streambus_broker.controller.common_time import clock_sources
+from streambus_broker.network.peers import PeerError
+from streambus_broker.quorum import raft_transport
 from streambus_client import TopicPartition
+from streambus_client._addresses import Address
+from streambus_client._network.metadata import count_hosts
 from streambus_client.errors import BrokerError, InvalidArgumentError
-from streambus_protocol import COORDINATION_TOPIC
-from tests.support.layouts import crowding
+from streambus_protocol import COORDINATION_TOPIC, HealthRequest, HealthResponse
+from tests.support.layouts import crowding, sites
 from tests.support.simulated_racks import Racks, margins, voters
 
 THREE_HOSTS = "-1 -2 -3 -1 -2 -3"
@@ -104,3 +110,38 @@ def test_a_host_in_maintenance_leads_nothing():
         assert all(each.leaders for each in await members(admin, "-1"))
 
     Racks(THREE_HOSTS).play(scenario)
+
+
+def test_a_spare_connection_is_probed_rarely_but_at_once_after_a_failed_request(monkeypatch):
+    monkeypatch.setattr(raft_transport, "_SPARE_PROBES_PER_S", 0.4)  # every ten seconds
+    cluster = Racks("-1 -2 -3 -1 -2")
+
+    async def program():
+        await asyncio.sleep(1)
+        machine = cluster.machines[4]
+        transport = machine.broker.quorum.transport
+        voter, learner = transport.link(2), transport.link(5)
+        for peer in (2, 5):
+            cluster.simulation.network.silence(machine.name, cluster.machines[peer].name)
+        await asyncio.sleep(3.5)
+        assert (voter.closed.is_set(), learner.closed.is_set()) == (True, False)
+        with pytest.raises(PeerError):
+            await transport.request(5, HealthRequest(), HealthResponse, 0.5)
+        await asyncio.sleep(1.5)
+        assert (await transport.request(5, HealthRequest(), HealthResponse, 0.5)).broker_id == 5
+
+    cluster.run(program)
+
+
+def test_a_client_counts_consecutive_ports_as_one_host():
+    one_host = [Address("a", port) for port in range(9092, 9096)]
+    assert count_hosts(one_host) == 1
+    assert count_hosts([*one_host, Address("b", 9093), Address("a", 9192)]) == 3
+
+
+def test_a_host_has_one_clock_however_many_brokers_it_runs():
+    brokers = [
+        BrokerRecord(node, 1, b"", b"", "", 0, None, fenced=node in (1, 3, 5), host_id=host)
+        for node, _, host in sites("-1 -1 -1 - -2")
+    ]
+    assert clock_sources(brokers) == {2, 4, 5}

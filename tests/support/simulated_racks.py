@@ -12,8 +12,8 @@ from tests.support.layouts import crowding, sites
 class Racks(SimulatedCluster):
     """A cluster that the first brokers found, and the others join. A start reads ``layout``."""
 
-    def __init__(self, layout, seed=1, founders=3):
-        super().__init__(seed, brokers=len(sites(layout)))
+    def __init__(self, layout, seed=1, founders=3, **settings):
+        super().__init__(seed, brokers=len(sites(layout)), **settings)
         self.layout = layout
         self._founders = self._voters.split(",")[:founders]
 
@@ -22,7 +22,7 @@ class Racks(SimulatedCluster):
         joins = node > len(self._founders)
         seed = self.address.split(",")[0] if joins else ""
         self._voters = "" if joins else ",".join(self._founders)
-        self._settings = {"rack": rack or "", "host_id": host or "", "join": seed}
+        self._settings |= {"rack": rack or "", "host_id": host or "", "join": seed}
         with suppress(RemovedBrokerError):
             await super()._serve(machine, random)
         self.simulation.loop.call_soon(machine.process.kill)

@@ -59,6 +59,7 @@ class Feature(Enum):
         7,
         "a job that may crash workers has its last attempt alone on all brokers",
     )
+    SPREAD_FAILOVER = 7, "the leaderships of a lost broker are spread over its followers"
     PARTIAL_FAILURES = 7, "leaders and in-sync sets avoid slow disks and broken routes"
 
     def __init__(self, level: int, description: str) -> None:

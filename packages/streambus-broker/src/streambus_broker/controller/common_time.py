@@ -1,7 +1,7 @@
 """The time that a majority of brokers agrees on, so that one wrong clock deletes nothing. Pure.
 
 A broker cannot detect by itself that its clock was already wrong at startup. So every keepalive
-carries its broker's time, and the response carries the median of all brokers' times. Time-based
+carries its broker's time, and the response carries the median of all hosts' times. Time-based
 retention uses the earlier of the local time and the median, and deletes nothing until the first
 response has arrived.
 
@@ -11,8 +11,21 @@ between keepalives. Network delay can only make a reported clock lag behind.
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from streambus_broker.controller.brokers import BrokerRecord
+
 UNKNOWN_MS = -1
 _TIE_MS = 60 * 60 * 1000
+
+
+def clock_sources(brokers: Iterable[BrokerRecord]) -> set[int]:
+    """One broker of each host, a live one if possible: the brokers of a host share its clock."""
+    live_last = sorted(brokers, key=lambda each: not each.fenced)
+    return set({each.host_id or each.broker_id: each.broker_id for each in live_last}.values())
 
 
 class ClusterClock:
@@ -41,7 +54,7 @@ class ClusterClock:
         ahead, the result is not later than the true time. While a missing report could decide
         between the two middle clocks, the one closer to the previous median counts.
         """
-        known = sorted(ahead for each, ahead in self._offsets_ms.items() if each in brokers)
+        known = self._reported(brokers)
         if 2 * len(known) <= len(brokers):
             return UNKNOWN_MS
         lower, upper = known[(len(known) - 1) // 2], known[len(known) // 2]
@@ -54,8 +67,11 @@ class ClusterClock:
 
         The median may then be too far in the past to measure the age of new records from.
         """
-        known = sorted(ahead for each, ahead in self._offsets_ms.items() if each in brokers)
+        known = self._reported(brokers)
         return bool(known) and known[len(known) // 2] - known[(len(known) - 1) // 2] > _TIE_MS
+
+    def _reported(self, brokers: set[int]) -> list[int]:
+        return sorted(self._offsets_ms[each] for each in brokers if each in self._offsets_ms)
 
     def on_step_down(self) -> None:
         """Reset the controller's state when this broker steps down."""

@@ -62,7 +62,7 @@ def avoided_leaders(state: ClusterState, broken: Collection[Route]) -> set[int]:
     """A few brokers without which all live brokers reach each other: a greedy vertex cover."""
     avoided: set[int] = set()
     if COORDINATION_TOPIC in state.topics:
-        routes = [each for each in broken if state.live_brokers.issuperset(each)]
+        routes = list(filter(state.live_brokers.issuperset, broken))
         while ends := Counter(end for each in routes if avoided.isdisjoint(each) for end in each):
             avoided.add(max(sorted(ends), key=ends.__getitem__))
     return avoided

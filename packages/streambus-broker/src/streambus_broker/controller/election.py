@@ -8,6 +8,7 @@ replicas). No acknowledged record is lost while fewer than min_insync_replicas r
   process keeps running, and after a clean stop. After any other start it is *unproven*, until it
   has caught up with a leader. A replica that is known to have lost records leaves the set.
 - The first live, proven member in the replica list is elected, which favors the preferred leader.
+  Where a broker loses all its leaderships, `Succession` spreads them over such members.
 - If no proven member is alive, the controller compares the logs of min_insync_replicas members, or
   of all members if the set is smaller. At least one of these logs is complete, so the most
   up-to-date log has every committed record. The controller waits indefinitely for enough members to
@@ -21,6 +22,7 @@ replicas). No acknowledged record is lost while fewer than min_insync_replicas r
 
 from __future__ import annotations
 
+from collections import Counter
 from typing import TYPE_CHECKING, Self
 
 from streambus_protocol import NamedTuple
@@ -177,6 +179,34 @@ def ensure_leader(record: PartitionRecord, electable: Electable) -> PartitionRec
     if leads and record.leader in electable.spare and leader in electable.spare:
         return record  # there is no better candidate
     return with_leader(record, leader)
+
+
+class Succession:
+    """Spreads the leaderships that one command moves evenly over the replicas that may lead.
+
+    Args:
+        electable: The brokers that may lead.
+        spreads: False keeps the choices of `choose_leader`, which older metadata logs depend on.
+    """
+
+    def __init__(self, electable: Electable, *, spreads: bool) -> None:
+        self._electable = electable
+        self._spreads = spreads
+        self._gained = Counter[int]()
+
+    def ensure_leader(self, record: PartitionRecord) -> PartitionRecord:
+        """Elect another leader if the current leader is no longer eligible."""
+        led = ensure_leader(record, self._electable)
+        return led if led is record else self.elect(record)
+
+    def elect(self, record: PartitionRecord) -> PartitionRecord:
+        """Elect the preferred leader, or else the candidate that has gained the fewest so far."""
+        leader = choose_leader(record, self._electable)
+        if self._spreads and leader != record.replicas[0]:
+            equals = (each for each in record.proven if each in self._electable.able)
+            leader = min(equals, key=self._gained.__getitem__, default=leader)
+        self._gained[leader] += 1
+        return with_leader(record, leader)
 
 
 def remove_followers_from_isr(

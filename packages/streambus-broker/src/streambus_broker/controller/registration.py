@@ -63,6 +63,7 @@ def register(state: ClusterState, index: int, command: c.RegisterBroker) -> Meta
         host_id=command.host_id,
     )
     electable, short_logs = state.electable(broker), set(command.short_logs)
+    succession = _succession(state, broker)
     is_proven = known is None or known.incarnation in (command.incarnation, command.stopped_cleanly)
 
     def change(placed: PartitionRef) -> PartitionRecord:
@@ -81,8 +82,8 @@ def register(state: ClusterState, index: int, command: c.RegisterBroker) -> Meta
         if record.leader == broker.broker_id:
             # The broker lost its unsynced records. A new epoch keeps other replicas from trusting
             # its old log.
-            return election.with_leader(record, election.choose_leader(record, electable))
-        return election.ensure_leader(record, electable)
+            return succession.elect(record)
+        return succession.ensure_leader(record)
 
     topics = state.map_partitions(change)
     warnings: tuple[str, ...] = ()
@@ -180,16 +181,21 @@ def leave(state: ClusterState, command: c.LeaveBroker) -> MetadataDelta:
     return _deactivate(state, broker._replace(leaving=True))
 
 
+def _succession(state: ClusterState, changed: BrokerRecord) -> election.Succession:
+    spreads = state.cluster.level >= Feature.SPREAD_FAILOVER.level
+    return election.Succession(state.electable(changed), spreads=spreads)
+
+
 def _deactivate(state: ClusterState, broker: BrokerRecord) -> MetadataDelta:
     """Move leadership away from a broker, and take it out of the in-sync sets."""
-    electable = state.electable(broker)
+    succession = _succession(state, broker)
 
     def change(placed: PartitionRef) -> PartitionRecord:
         record = placed.record
         if broker.broker_id not in record.replicas:
             return record
         minimum = election.min_in_sync_of(record, state.replication_settings(placed.topic))
-        led = election.ensure_leader(record, electable)
+        led = succession.ensure_leader(record)
         return election.shrink_isr(led, {broker.broker_id}, minimum)
 
     return MetadataDelta(state.map_partitions(change), brokers=(broker,))
@@ -216,10 +222,10 @@ def set_slow_disk(state: ClusterState, command: c.SetSlowDisk) -> MetadataDelta:
 
 def _reelect(state: ClusterState, broker: BrokerRecord) -> MetadataDelta:
     """Store a broker's record, and replace the leaders that are no longer eligible."""
-    electable = state.electable(broker)
+    succession = _succession(state, broker)
 
     def change(placed: PartitionRef) -> PartitionRecord:
-        return election.ensure_leader(placed.record, electable)
+        return succession.ensure_leader(placed.record)
 
     return MetadataDelta(state.map_partitions(change), brokers=(broker,))
 
@@ -235,13 +241,13 @@ def set_read_only(state: ClusterState, command: c.SetReadOnly) -> MetadataDelta:
     """
     known = state.registered_broker(command.broker_id, command.epoch)
     broker = known._replace(read_only=command.on)
-    electable = state.electable(broker)
+    succession = _succession(state, broker)
 
     def change(placed: PartitionRef) -> PartitionRecord:
         record = placed.record
         if broker.broker_id not in record.replicas:
             return record
-        led = election.ensure_leader(record, electable)
+        led = succession.ensure_leader(record)
         if not broker.read_only:
             return led
         minimum = election.min_in_sync_of(record, state.replication_settings(placed.topic))

@@ -1,7 +1,7 @@
 """Finds brokers whose disks are persistently much slower than the other brokers' disks. Pure.
 
 Each broker times its own syncs, so distance does not count. The limit is relative to the median of
-the other brokers, so no disk is slow while most disks are.
+the other hosts, so no disk is slow while most disks are.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ _RELAPSE_S = 600.0
 
 
 def is_outlier(broker: BrokerRecord, sync_ms: int, others_ms: Collection[int]) -> bool:
-    """Whether a broker's latest sync took much longer than those of the other brokers."""
+    """Whether a broker's latest sync took much longer than those of the other hosts."""
     if not others_ms:
         return False
     usual_ms = median_high(others_ms)

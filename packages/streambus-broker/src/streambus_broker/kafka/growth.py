@@ -1,4 +1,4 @@
-"""Makes Kafka clients refresh their metadata when the cluster has grown to three brokers.
+"""Makes Kafka clients refresh their metadata when the cluster has grown to three hosts.
 
 A cluster of three survives this broker's failure, but clients can fail over only if they know the
 other brokers. Kafka's protocol cannot announce new brokers; clients refresh when they lose a
@@ -15,23 +15,23 @@ from streambus_broker.kafka.connection import KafkaConnection
 if TYPE_CHECKING:
     from streambus_broker.partitions.node import Node
 
-_BROKERS_MIN = 3
+_HOSTS_MIN = 3
 _CHECK_S = 1.0
 
 
 async def disconnect_on_growth(node: Node) -> None:
-    """Disconnect Kafka clients whenever the cluster grows to three brokers.
+    """Disconnect Kafka clients whenever the cluster grows to three hosts.
 
     This makes the clients refresh their metadata and discover the other brokers.
     """
     was_small = False
     while True:
         brokers = node.state.brokers.values()
-        if len(brokers) < _BROKERS_MIN:
+        if len({each.host_id or each.broker_id for each in brokers}) < _HOSTS_MIN:
             was_small |= (
                 node.registration is not None
             )  # before that, the metadata may be incomplete
-        elif was_small and sum(not each.fenced for each in brokers) >= _BROKERS_MIN:
+        elif was_small and node.state.host_count(node.state.live_brokers) >= _HOSTS_MIN:
             was_small = False
             await _disconnect(node)
         await asyncio.sleep(_CHECK_S)

@@ -10,7 +10,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from streambus_broker.controller import commands as c
-from streambus_broker.controller.common_time import UNKNOWN_MS
+from streambus_broker.controller.common_time import UNKNOWN_MS, clock_sources
 from streambus_broker.controller.connectivity import avoided_leaders
 from streambus_broker.controller.failure_detector import FailureDetector
 from streambus_broker.controller.lease import ControllerLease
@@ -85,6 +85,7 @@ class ControllerService:
         self._predecessor: tuple[int | None, int] = (None, 0)
         self._silent_since_s: dict[int, float] = {}
         self._dead_epochs: dict[int, int] = {}  # by broker: the epoch in which it died
+        self._clock_sources: tuple[int, set[int]] = (-1, set())  # with their metadata index
         self._wakeup = asyncio.Event()
 
     def check_now(self) -> None:
@@ -158,10 +159,12 @@ class ControllerService:
         return KeepaliveResponse(0, None, int(grant_s * 1000), self._common_time_ms(), wants_sync)
 
     def _common_time_ms(self) -> int:
-        """Return the median wall-clock time of all brokers, as seen by the controller."""
+        """Return the median wall-clock time of all hosts, as seen by the controller."""
         node, now_s = self._node, self._node.steady_s()
         node.common_time.observe(node.config.node_id, node.local_time_ms(), now_s)
-        time, brokers = node.common_time, set(node.state.brokers)
+        if self._clock_sources[0] != node.state.index:
+            self._clock_sources = node.state.index, clock_sources(node.state.brokers.values())
+        time, brokers = node.common_time, self._clock_sources[1]
         return UNKNOWN_MS if time.is_tied(brokers) else time.median_ms(brokers, now_s)
 
     def on_broker_down(self, broker_id: int) -> None:

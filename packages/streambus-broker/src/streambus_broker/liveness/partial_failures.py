@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from contextlib import suppress
+from statistics import median_high
 from typing import TYPE_CHECKING
 
 from streambus_broker.config.features import Feature
@@ -74,9 +75,10 @@ class PartialFailures:
         """Store a broker's report."""
         now_s, before = self._node.steady_s(), self._unreachable_since_s.get(broker_id, {})
         self._sync_ms[broker_id] = sync_ms
+        live = self._node.state.live_brokers if unreachable else ()
         self._unreachable_since_s[broker_id] = {
             # Downtime does not count: the others need a moment to reconnect to a restarted broker.
-            each: before.get(each, now_s) if each in self._node.state.live_brokers else now_s
+            each: before.get(each, now_s) if each in live else now_s
             for each in unreachable
         }
 
@@ -148,10 +150,15 @@ class PartialFailures:
     async def _check_disks(self) -> None:
         node, now_s = self._node, self._node.steady_s()
         brokers = [e for e in node.state.brokers.values() if e.broker_id in self._sync_ms]
+        hosts = node.state.failure_domains().hosts
+        host_ms = {
+            host: median_high(self._sync_ms[each] for each in host if each in self._sync_ms)
+            for host in {hosts[each.broker_id] for each in brokers}
+        }
         due = []
         for broker in brokers:
             sync_ms, history = self._sync_ms[broker.broker_id], self._disks[broker.broker_id]
-            others = [self._sync_ms[each.broker_id] for each in brokers if each is not broker]
+            others = [usual for host, usual in host_ms.items() if broker.broker_id not in host]
             is_slow = is_outlier(broker, sync_ms, others)
             if history.should_change(now_s, is_marked=broker.slow_disk, is_slow=is_slow):
                 due.append((c.SetSlowDisk(broker.broker_id, broker.epoch, is_slow), sync_ms))

@@ -463,6 +463,10 @@ class Fetchers:
         """Bytes of batches fetched since the start, by the running fetchers."""
         return sum(fetcher.fetched_bytes for fetcher in self._fetchers.values())
 
+    def follows(self, leader: int) -> bool:
+        """Return whether this broker has a fetcher for a leader, connected or not."""
+        return leader in self._fetchers
+
     def is_connected(self, leader: int) -> bool:
         """Return whether a replication connection to a leader is open."""
         return leader in self._fetchers and self._fetchers[leader].is_connected

@@ -106,6 +106,9 @@ class FollowerSide(Protocol):
     def fetched_bytes(self) -> int:
         """Bytes fetched from all leaders."""
 
+    def follows(self, leader: int) -> bool:
+        """Return whether this broker has a fetcher for a leader, connected or not."""
+
     def is_connected(self, leader: int) -> bool:
         """Return whether a replication connection to a leader is open."""
 

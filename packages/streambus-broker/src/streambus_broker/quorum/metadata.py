@@ -223,6 +223,9 @@ class MetadataQuorum:
             complain=lambda peer, problem: logger.info("connect", problem, broker=peer),
             credentials=credentials,
         )
+        self.transport.depends_on = lambda peer: (
+            node.fetchers.follows(peer) or not {node_id, peer}.isdisjoint(self.membership.voters)
+        )
         self._shared_timeout = SharedTimeout(_RESPONSE_TIMEOUT_S)
         self._committed_s = -math.inf  # when a proposal of this broker was last committed
         self._configured_addresses = origin.addresses
@@ -624,6 +627,7 @@ class MetadataQuorum:
                 self.transport.set_peer(peer, known[following % len(known)])
         for removed in votes.departed_brokers(self.state, self.membership):
             self.transport.remove_peer(removed)
+        self.transport.probe_dependencies()
 
     @contextlib.asynccontextmanager
     async def running(self) -> Any:

@@ -51,6 +51,11 @@ A connection can die silently, for instance when a firewall drops its state. Raf
 a different connection, and TCP needs a quarter of an hour to notice. Without probes the leader
 could not reach the node during that time.
 """
+_SPARE_PROBES_PER_S = 8
+"""The limit for a node's probes of all connections that it does not depend on.
+
+Probing every connection each second would grow with the square of the cluster's size.
+"""
 _RESPONSES = (HeartbeatReply, AppendReply)
 """The reply types that prove that the outgoing connection to their sender works.
 
@@ -85,6 +90,7 @@ class RaftTransport:
             broker's cluster.
         on_activity: Called when messages of another node arrive, so that periodic work can run
             without waking the process separately.
+        depends_on: Returns whether a dead connection to a node must be detected at once.
         should_deliver: Returns whether an incoming message should be passed to Raft.
         before_acknowledge: Called with the index up to which this node is about to acknowledge
             entries.
@@ -109,6 +115,7 @@ class RaftTransport:
         self.was_removed = False
         self.on_superseded: Callable[[SupersededError], None] = lambda _error: None
         self.on_activity: Callable[[], None] = lambda: None
+        self.depends_on: Callable[[int], bool] = lambda _node_id: True
         self.should_deliver: Callable[[PeerMessage], bool] = lambda _message: True
         self.before_acknowledge: Callable[[int], None] = lambda _index: None
         self._node_id = node_id
@@ -124,6 +131,7 @@ class RaftTransport:
         self._epochs: dict[int, int] = {}
         self._connections: dict[int, PeerConnection] = {}
         self._tasks: dict[int, asyncio.Task[None]] = {}
+        self._spare: dict[int, asyncio.Future[None]] = {}  # ends the long wait for a probe
         self._receiver: Receiver | None = None
 
     def set_peer(self, node_id: int, address: tuple[str, int]) -> None:
@@ -152,6 +160,7 @@ class RaftTransport:
         """Stop connecting to a node."""
         self._addresses.pop(node_id, None)
         self.peer_ips.pop(node_id, None)
+        self._spare.pop(node_id, None)
         self._down_peers.discard(node_id)
         self.problems.pop(node_id, None)
         task = self._tasks.pop(node_id, None)
@@ -188,7 +197,20 @@ class RaftTransport:
         if (link := self.link(broker_id)) is None:
             name = f"broker {broker_id}" if broker_id >= 0 else "the leader"
             raise NotConnectedError(f"{name} cannot be reached")
-        return await link.request(request, response, timeout_s)
+        try:
+            return await link.request(request, response, timeout_s)
+        except PeerError:
+            self._probe_now(broker_id)
+            raise
+
+    def probe_dependencies(self) -> None:
+        """Resume the frequent probes of the nodes that this node has begun to depend on."""
+        for node_id in list(filter(self.depends_on, self._spare)):
+            self._probe_now(node_id)
+
+    def _probe_now(self, node_id: int) -> None:
+        if (needed := self._spare.pop(node_id, None)) is not None:
+            needed.set_result(None)
 
     def link(self, node_id: int) -> PeerConnection | None:
         """Return the Raft connection to a node, for uses that need more than `request`."""
@@ -338,7 +360,7 @@ class RaftTransport:
             self._down_peers.discard(node_id)
             self.problems.pop(node_id, None)
             try:
-                await _wait_until_closed(connection)
+                await self._wait_until_closed(node_id, connection)
                 was_disconnected = True
             finally:
                 if self._connections.get(node_id) is connection:
@@ -366,19 +388,26 @@ class RaftTransport:
             raise
         return connection
 
-
-async def _wait_until_closed(link: PeerConnection) -> None:
-    """Wait until a connection closes, or the peer stops responding."""
-    loop = asyncio.get_running_loop()
-    ended = loop.create_task(link.closed.wait())
-    try:
-        while True:
-            await asyncio.wait((ended,), timeout=_PROBE_S)
-            if ended.done():
-                return
-            if loop.time() - link.last_contact_s >= _PROBE_S:  # else the peer answered recently
-                await link.probe(_PROBE_TIMEOUT_S)
-    except PeerError:
-        return
-    finally:
-        ended.cancel()
+    async def _wait_until_closed(self, node_id: int, link: PeerConnection) -> None:
+        """Wait until a connection closes, or the peer stops responding."""
+        loop = asyncio.get_running_loop()
+        ended = loop.create_task(link.closed.wait())
+        try:
+            while True:
+                interval_s = len(self._addresses) / _SPARE_PROBES_PER_S
+                if interval_s <= _PROBE_S or self.depends_on(node_id):
+                    await asyncio.wait((ended,), timeout=_PROBE_S)
+                else:
+                    self._spare[node_id] = needed = loop.create_future()
+                    waits: tuple[asyncio.Future[Any], ...] = (ended, needed)
+                    await asyncio.wait(
+                        waits, timeout=interval_s, return_when=asyncio.FIRST_COMPLETED
+                    )
+                if ended.done():
+                    return
+                if loop.time() - link.last_contact_s >= _PROBE_S:  # else the peer answered recently
+                    await link.probe(_PROBE_TIMEOUT_S)
+        except PeerError:
+            return
+        finally:
+            ended.cancel()

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Literal, get_args
 from streambus_client._admin.cluster import alter_member, describe_cluster
 from streambus_client._admin.reassignments import replace_broker, request_replacement
 from streambus_client._arguments import validate_bool, validate_str
-from streambus_client.errors import InvalidArgumentError, error_for
+from streambus_client.errors import BrokerError, InvalidArgumentError, error_for
 from streambus_protocol import ErrorCode, ReplaceBrokerRequest
 
 if TYPE_CHECKING:
@@ -16,6 +16,7 @@ if TYPE_CHECKING:
     from streambus_client._network.operations import Operation, Session
 
 HostAction = Literal["maintenance_on", "maintenance_off", "restart"]
+_STOPPED = ("leaving", "fenced")
 
 
 def members_on(cluster: ClusterDescription, host_id: str) -> list[ClusterMember]:
@@ -43,8 +44,20 @@ def alter_host(
         )
     members = members_on((yield from describe_cluster(session, deadline)), host_id)
     for each in members:
-        yield from alter_member(session, each.node_id, action, deadline)
+        try:
+            yield from alter_member(session, each.node_id, action, deadline)
+        except BrokerError:
+            # With a new release, the restart of one broker restarts the host's whole service.
+            if action != "restart" or not (yield from _has_stopped(session, each, deadline)):
+                raise
     return tuple(sorted(each.node_id for each in members))
+
+
+def _has_stopped(session: Session, before: ClusterMember, deadline: float) -> Operation[bool]:
+    """Whether a broker's registration has ended since it was described."""
+    cluster = yield from describe_cluster(session, deadline)
+    running = {(each.node_id, each.epoch) for each in cluster.members if each.state not in _STOPPED}
+    return before.state not in _STOPPED and (before.node_id, before.epoch) not in running
 
 
 def remove_host(

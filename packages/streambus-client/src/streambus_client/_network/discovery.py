@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from streambus_client._network.metadata import SMALL_CLUSTER_BROKERS
+from streambus_client._network.metadata import SMALL_CLUSTER_HOSTS
 from streambus_client._network.operations import Call
 from streambus_client.errors import ClientError
 from streambus_protocol import MetadataRequest
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 def knows_few_brokers(session: Session) -> bool:
     """Whether the client has to watch for new brokers."""
-    return max(len(session.cluster.brokers), len(session.options.addresses)) < SMALL_CLUSTER_BROKERS
+    return max(session.cluster.host_count, len(session.options.addresses)) < SMALL_CLUSTER_HOSTS
 
 
 def discover_brokers(session: Session, changes: int) -> Operation[None]:

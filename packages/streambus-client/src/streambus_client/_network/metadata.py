@@ -46,9 +46,15 @@ class TopicRoute:
     is_refreshing: bool = False
 
 
-SMALL_CLUSTER_BROKERS = 3
+SMALL_CLUSTER_HOSTS = 3
 SMALL_CLUSTER_AGE_S_MAX = 5.0
-"""The maximum age of metadata that lists fewer than `SMALL_CLUSTER_BROKERS` brokers."""
+"""The maximum age of metadata that lists fewer than `SMALL_CLUSTER_HOSTS` hosts."""
+
+
+def count_hosts(addresses: Iterable[Address]) -> int:
+    """Estimate the number of hosts: the processes of one service have consecutive ports."""
+    known = {(each.host, each.port) for each in addresses}
+    return sum((host, port - 1) not in known for host, port in known)
 
 
 class ClusterView:
@@ -68,6 +74,7 @@ class ClusterView:
         self.cluster_id: str | None = None
         self.controller = NO_NODE
         self.brokers: dict[int, Address] = {}
+        self.host_count = 0
         self.topics: dict[str, TopicRoute] = {}
         self.changes = 0  # counts the changes that may invalidate a routing decision
         self.on_change: list[Callable[[], None]] = []  # called at the start of each such change
@@ -101,6 +108,7 @@ class ClusterView:
             self.brokers = {
                 broker.broker_id: Address(broker.host, broker.port) for broker in response.brokers
             }
+            self.host_count = count_hosts(self.brokers.values())
         seen: set[str] = set()
         for topic in response.topics:
             seen.add(topic.name)
@@ -162,7 +170,7 @@ class ClusterView:
 
     def age_s_max(self, configured_s: float) -> float:
         """Return the maximum metadata age; it is lower in a small cluster, to notice growth."""
-        is_small = len(self.brokers) < SMALL_CLUSTER_BROKERS
+        is_small = self.host_count < SMALL_CLUSTER_HOSTS
         return min(configured_s, SMALL_CLUSTER_AGE_S_MAX) if is_small else configured_s
 
     def needs_refresh(self, topics: Iterable[str], now: float, age_s_max: float) -> list[str]:

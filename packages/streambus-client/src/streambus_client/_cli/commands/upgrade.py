@@ -79,14 +79,19 @@ def restart(
             # Use the current epochs: a broker may have re-registered since the command began.
             known |= {each.node_id: each for each in cluster.members}
             members = [known[e] for e in sorted(together, key=lambda e: e == cluster.controller)]
-            subject = f"host {members[0].host_id}" if together[1:] else f"broker {together[0]}"
+            host = members[0].host_id
+            if host is not None and len(members) < len(members_on(cluster, host)):
+                host = None
+            subject = f"host {host}" if host else f"broker {', '.join(map(str, together))}"
             print_message(f"restarting {subject} ({done} of {len(rounds)})")
-            if run is None:
-                for each in members:
-                    admin.alter_member(each.node_id, "restart")
-            else:
+            if run is not None:
                 for command in dict.fromkeys(_command(run, each) for each in members):
                     _run(command)
+            elif host is not None:
+                admin.alter_host(host, "restart")
+            else:
+                for each in members:
+                    admin.alter_member(each.node_id, "restart")
             cluster = _wait_until_healthy(admin, timeout_s, members)
     print_message(f"{len(chosen)} broker(s) restarted; all replicas are in sync")
 
