@@ -18,6 +18,7 @@ from streambus_broker.http.cluster_health import cluster_health, health_metrics
 from streambus_broker.http.metrics import backup, security
 from streambus_broker.http.metrics.broker import Metrics
 from streambus_broker.http.metrics.cluster import PROBLEMS
+from streambus_broker.http.metrics.host import process_metrics
 from streambus_broker.kubernetes.command import manifests
 from streambus_client import Admin, Producer
 from tests.repository.conftest import ROOT
@@ -117,6 +118,7 @@ def test_every_metric_exists() -> None:
         assert running.broker is not None
         metrics = Metrics(running.broker)
         more = list(health_metrics(asyncio.run(cluster_health(running.broker))))
+        more += process_metrics([], [])
         text = b"".join(
             asyncio.run(metrics.render(name, more)) for name in ("small", "kafka")
         ).decode()

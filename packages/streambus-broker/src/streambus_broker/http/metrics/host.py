@@ -32,7 +32,7 @@ def merge_pages(pages: Mapping[int, bytes]) -> Steps[bytes]:
             else:
                 samples[family] += line.replace(b" ", b'{process="%d"} ' % index, 1)
             yield
-    return b"".join(part for name, e in headers.items() for part in (*e.values(), samples[name]))
+    return b"".join(b"".join(lines.values()) + samples[name] for name, lines in headers.items())
 
 
 def process_metrics(states: Iterable[ProcessState], answered: Collection[int]) -> list[Metric]:
