@@ -8,12 +8,19 @@ from streambus_broker import __version__
 from streambus_broker._compat import RENAMED_SETTINGS
 from streambus_broker.config.broker import BrokerConfig
 from streambus_broker.config.table import settings_of
-from streambus_broker.kubernetes.documents import documents
+from streambus_broker.kubernetes.documents import PROCESSES_VARIABLE, documents
 from streambus_broker.kubernetes.values import (
     CHOICES,
     KAFKA_DISABLED,
+    PROCESS_MEMORY_MIB,
+    PROCESSES_IN_SETTINGS,
+    PROCESSES_UNSET,
+    QUANTITY,
     SHARED_ADDRESS,
+    SHARED_PORTS,
     TOO_FEW_REPLICAS,
+    TOO_LITTLE_MEMORY,
+    UNIT_BYTES,
     type_of,
 )
 from streambus_broker.kubernetes.yaml_writer import write
@@ -51,6 +58,9 @@ CHECKS = (
 {{- $settings := .Values.settings | default "" }}
 {{- if not (regexMatch `"{3}|'{3}` $settings) }}
 {{- range regexFindAll "(?m)^[[:blank:]]*[A-Za-z0-9_.-]+" $settings -1 }}
+{{- if eq (trim .) "processes" }}
+{{- fail IN_SETTINGS }}
+{{- end }}
 {{- if not (has (trim .) (regexFindAll "[a-z0-9_]+" ($.Files.Get "setting-names.txt") -1)) }}
 {{- fail (printf "settings: %s is not a setting of the broker" (trim .)) }}
 {{- end }}
@@ -59,6 +69,44 @@ CHECKS = (
 """.replace("MESSAGE", json.dumps(TOO_FEW_REPLICAS))
     .replace("SHARED", json.dumps(SHARED_ADDRESS))
     .replace("DISABLED", json.dumps(KAFKA_DISABLED))
+    .replace("IN_SETTINGS", json.dumps(PROCESSES_IN_SETTINGS))
+)
+# `lookup` reads the installed StatefulSet; it finds nothing in `helm template`.
+PROCESS_CHECKS = (
+    """\
+{{- if .Values.processes }}
+{{- $count := int .Values.processes }}
+{{- range list "kafkaAdvertise" "externalAdvertise" }}
+{{- $parts := index $.Values . | default "{ordinal}:" | splitList ":" }}
+{{- if and (gt $replicas 1) (not (contains "{ordinal}" (first $parts))) }}
+{{- $first := last $parts | replace "{ordinal}" "0" | atoi }}
+{{- if lt (sub (last $parts | replace "{ordinal}" "1" | atoi) $first) $count }}
+{{- fail (printf PORTS . $count) }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- $quantity := QUANTITY }}
+{{- $limit := toString ((.Values.resources | default dict).limits | default dict).memory }}
+{{- if regexMatch $quantity $limit }}
+{{- $unit := get (fromJson `UNITS`) (regexReplaceAll $quantity $limit "${2}") }}
+{{- $bytes := mulf (regexReplaceAll $quantity $limit "${1}") $unit }}
+{{- if and (gt $bytes 0.0) (lt $bytes (mulf $count MIB 1048576)) }}
+{{- fail (printf MEMORY (mul $count MIB) $count) }}
+{{- end }}
+{{- end }}
+{{- else if .Release.IsUpgrade }}
+{{- $installed := lookup "apps/v1" "StatefulSet" .Release.Namespace .Release.Name }}
+{{- if contains `"name":"VARIABLE"` (toJson $installed.spec) }}
+{{- fail UNSET }}
+{{- end }}
+{{- end }}
+""".replace("PORTS", json.dumps(SHARED_PORTS))
+    .replace("QUANTITY", json.dumps(QUANTITY))
+    .replace("UNITS", json.dumps(UNIT_BYTES))
+    .replace("MIB", str(PROCESS_MEMORY_MIB))
+    .replace("MEMORY", json.dumps(TOO_LITTLE_MEMORY))
+    .replace("VARIABLE", PROCESSES_VARIABLE)
+    .replace("UNSET", json.dumps(PROCESSES_UNSET))
 )
 
 
@@ -104,7 +152,7 @@ def files() -> dict[str, str]:
         "values.yaml": values(),
         "values.schema.json": schema(),
         "setting-names.txt": "\n".join([*settings_of(BrokerConfig), *RENAMED_SETTINGS, ""]),
-        "templates/cluster.yaml": HEAD + CHECKS + write(documents()),
+        "templates/cluster.yaml": HEAD + CHECKS + PROCESS_CHECKS + write(documents()),
     }
 
 

@@ -9,11 +9,14 @@ imagePullPolicy: "IfNotPresent"
 # Credentials for the image's registry: [{name: SECRET}].
 imagePullSecrets: []
 
-# Number of brokers, at least `voters`. Remove brokers before lowering.
+# Number of pods, at least `voters`. Remove brokers before lowering.
 replicas: 3
 
 # Number of initial voters. Never change it after the cluster has formed.
 voters: 3
+
+# Broker processes in each pod, one per core; by default one. Once set, keep it set.
+processes: null
 
 # Settings of the brokers, as lines of TOML.
 settings: ""
@@ -48,13 +51,13 @@ runAsUser: 10001
 # Ignore runAsUser, and let the platform assign the IDs, as OpenShift requires.
 assignedUser: false
 
-# Size of each broker's volume.
+# Size of each pod's volume.
 storage: "20Gi"
 
 # Storage class of the volumes; null for the default class.
 storageClass: null
 
-# CPU and memory of each broker.
+# CPU and memory of each pod, for all of its processes together.
 resources: {"requests": {"cpu": "1", "memory": "1Gi"}, "limits": {"memory": "2Gi"}}
 
 # Nodes that brokers may run on.

@@ -16,9 +16,38 @@
 {{- $settings := .Values.settings | default "" }}
 {{- if not (regexMatch `"{3}|'{3}` $settings) }}
 {{- range regexFindAll "(?m)^[[:blank:]]*[A-Za-z0-9_.-]+" $settings -1 }}
+{{- if eq (trim .) "processes" }}
+{{- fail "settings: set processes as a value of its own, which also opens the ports" }}
+{{- end }}
 {{- if not (has (trim .) (regexFindAll "[a-z0-9_]+" ($.Files.Get "setting-names.txt") -1)) }}
 {{- fail (printf "settings: %s is not a setting of the broker" (trim .)) }}
 {{- end }}
+{{- end }}
+{{- end }}
+{{- if .Values.processes }}
+{{- $count := int .Values.processes }}
+{{- range list "kafkaAdvertise" "externalAdvertise" }}
+{{- $parts := index $.Values . | default "{ordinal}:" | splitList ":" }}
+{{- if and (gt $replicas 1) (not (contains "{ordinal}" (first $parts))) }}
+{{- $first := last $parts | replace "{ordinal}" "0" | atoi }}
+{{- if lt (sub (last $parts | replace "{ordinal}" "1" | atoi) $first) $count }}
+{{- fail (printf "%s must leave %d consecutive ports to each pod: put {ordinal} into the host, or write a port such as 31{ordinal}00" . $count) }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- $quantity := "^([0-9]+(?:\\.[0-9]+)?(?:[eE]\\+?[0-9]+)?)([KMG]i|[kMG]|)$" }}
+{{- $limit := toString ((.Values.resources | default dict).limits | default dict).memory }}
+{{- if regexMatch $quantity $limit }}
+{{- $unit := get (fromJson `{"": 1, "k": 1000, "M": 1000000, "G": 1000000000, "Ki": 1024, "Mi": 1048576, "Gi": 1073741824}`) (regexReplaceAll $quantity $limit "${2}") }}
+{{- $bytes := mulf (regexReplaceAll $quantity $limit "${1}") $unit }}
+{{- if and (gt $bytes 0.0) (lt $bytes (mulf $count 256 1048576)) }}
+{{- fail (printf "resources.limits.memory must be at least %dMi for %d processes" (mul $count 256) $count) }}
+{{- end }}
+{{- end }}
+{{- else if .Release.IsUpgrade }}
+{{- $installed := lookup "apps/v1" "StatefulSet" .Release.Namespace .Release.Name }}
+{{- if contains `"name":"STREAMBUS_PROCESSES"` (toJson $installed.spec) }}
+{{- fail "processes cannot be unset, which would close ports in use; set it to 1 instead" }}
 {{- end }}
 {{- end }}
 ---
@@ -114,10 +143,16 @@ spec:
     {{- if .Values.kafka }}
     - name: "kafka"
       port: 9094
+      {{- if .Values.processes }}
+      targetPort: "kafka"
+      {{- end }}
     {{- end }}
     {{- if .Values.externalAdvertise }}
     - name: "external"
       port: 9095
+      {{- if .Values.processes }}
+      targetPort: "external"
+      {{- end }}
     {{- end }}
 ---
 apiVersion: "v1"
@@ -140,10 +175,16 @@ spec:
     {{- if .Values.kafka }}
     - name: "kafka"
       port: 9094
+      {{- if .Values.processes }}
+      targetPort: "kafka"
+      {{- end }}
     {{- end }}
     {{- if .Values.externalAdvertise }}
     - name: "external"
       port: 9095
+      {{- if .Values.processes }}
+      targetPort: "external"
+      {{- end }}
     {{- end }}
 ---
 apiVersion: "policy/v1"
@@ -184,17 +225,29 @@ spec:
               app.kubernetes.io/instance: "{{ .Release.Name }}"
       ports:
         - port: 9092
+          {{- if .Values.processes }}
+          endPort: 9191
+          {{- end }}
     - from: {{ toJson .Values.clients }}
       ports:
         - port: 9092
+          {{- if .Values.processes }}
+          endPort: 9191
+          {{- end }}
         {{- if .Values.schemaRegistry }}
         - port: 9192
         {{- end }}
         {{- if .Values.kafka }}
-        - port: 9094
+        - port: {{ if .Values.processes }}9200{{ else }}9094{{ end }}
+          {{- if .Values.processes }}
+          endPort: 9299
+          {{- end }}
         {{- end }}
         {{- if .Values.externalAdvertise }}
-        - port: 9095
+        - port: {{ if .Values.processes }}9300{{ else }}9095{{ end }}
+          {{- if .Values.processes }}
+          endPort: 9399
+          {{- end }}
         {{- end }}
     - from: {{ toJson .Values.monitors }}
       ports:
@@ -300,9 +353,13 @@ spec:
                   fieldPath: "metadata.labels['topology.kubernetes.io/zone']"
             - name: "VOTERS"
               value: {{ .Values.voters | toString | toJson }}
+            {{- if .Values.processes }}
+            - name: "STREAMBUS_PROCESSES"
+              value: {{ .Values.processes | toString | toJson }}
+            {{- end }}
             {{- if .Values.kafka }}
             - name: "KAFKA_PORT"
-              value: "9094"
+              value: {{ if .Values.processes }}"9200"{{ else }}"9094"{{ end }}
             {{- end }}
             {{- if .Values.kafkaAdvertise }}
             - name: "KAFKA_ADVERTISE"
@@ -310,7 +367,7 @@ spec:
             {{- end }}
             {{- if .Values.externalAdvertise }}
             - name: "EXTERNAL_PORT"
-              value: "9095"
+              value: {{ if .Values.processes }}"9300"{{ else }}"9095"{{ end }}
             {{- end }}
             {{- if .Values.externalAdvertise }}
             - name: "EXTERNAL_ADVERTISE"
@@ -324,11 +381,11 @@ spec:
               containerPort: 9192
             {{- if .Values.kafka }}
             - name: "kafka"
-              containerPort: 9094
+              containerPort: {{ if .Values.processes }}9200{{ else }}9094{{ end }}
             {{- end }}
             {{- if .Values.externalAdvertise }}
             - name: "external"
-              containerPort: 9095
+              containerPort: {{ if .Values.processes }}9300{{ else }}9095{{ end }}
             {{- end }}
           startupProbe:
             httpGet:

@@ -56,7 +56,7 @@ spec:
                 replicas:
                   type: "integer"
                   minimum: 1
-                  description: "Number of brokers. The operator moves the data."
+                  description: "Number of pods. The operator moves the data."
                   default: 3
                 voters:
                   type: "integer"
@@ -67,6 +67,11 @@ spec:
                     - 1
                     - 3
                     - 5
+                processes:
+                  type: "integer"
+                  description: "Broker processes in each pod, one per core; by default one. Once set, keep it set."
+                  minimum: 1
+                  maximum: 100
                 settings:
                   type: "string"
                   description: "Settings of the brokers, as lines of TOML."
@@ -109,7 +114,7 @@ spec:
                   description: "Ignore runAsUser, and let the platform assign the IDs, as OpenShift requires."
                 storage:
                   type: "string"
-                  description: "Size of each broker's volume."
+                  description: "Size of each pod's volume."
                   pattern: "^[0-9]+(\\.[0-9]+)?[MGTP]i?$"
                 storageClass:
                   type: "string"
@@ -117,7 +122,7 @@ spec:
                 resources:
                   type: "object"
                   x-kubernetes-preserve-unknown-fields: true
-                  description: "CPU and memory of each broker."
+                  description: "CPU and memory of each pod, for all of its processes together."
                 nodeSelector:
                   type: "object"
                   x-kubernetes-preserve-unknown-fields: true
@@ -182,6 +187,8 @@ spec:
                   message: "replicas must be at least voters"
                 - rule: "self.voters > 1 || self.replicas == 1"
                   message: "a cluster with one voter cannot grow"
+                - rule: "has(self.processes) || !has(oldSelf.processes)"
+                  message: "processes cannot be unset, which would close ports in use; set it to 1 instead"
                 - rule: "!self.insecure || !has(self.securitySecret)"
                   message: "choose insecure or securitySecret"
                 - rule: "!has(self.clusterSettings) || !('level' in self.clusterSettings)"

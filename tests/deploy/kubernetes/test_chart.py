@@ -67,3 +67,11 @@ def test_the_chart_runs_a_cluster(plane: ControlPlane, nodes: Nodes, tmp_path: P
     plane.run("helm uninstall streambus")
     eventually(lambda: not nodes.containers, "the pods end")
     assert racks == {"zone-a", "zone-b", "zone-c"}
+
+
+@pytest.mark.timeout(900)
+def test_an_upgrade_cannot_forget_the_processes(plane):
+    upgrade = "helm upgrade --install stopped deploy/kubernetes --set replicas=0,kafka=true"
+    plane.run(f"{upgrade}; {upgrade}; {upgrade} --set processes=4")
+    assert "processes cannot be unset" in plane.run(f"! {upgrade} 2>&1")
+    plane.run(f"{upgrade} --set processes=1; helm uninstall stopped")

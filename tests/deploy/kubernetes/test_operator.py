@@ -341,6 +341,22 @@ def test_a_lost_volume_is_replaced_unless_it_has_the_last_copy(site: Site, admin
     wait_for_replacement(before)
 
 
+def test_pods_with_several_processes_scale_and_go_back_to_one(site, admin):
+    site.follow("Use several cores")
+    assert set(replicas(admin)) == {1, 2, 3, 1000101, 1000201, 1000301}
+    eventually(lambda: all(replicas(admin).values()), "replicas on every process")
+    with pytest.raises(OSError, match="processes cannot be unset"):
+        site.change(processes=None)
+    site.follow("Grow")
+    assert replicas(admin)[4] + replicas(admin)[1000401] > 0
+    site.follow("Shrink")
+    assert set(replicas(admin)) == {1, 2, 3, 1000101, 1000201, 1000301}
+    eventually(lambda: len(site.ours(CLAIMS)) == 3, "the fourth claim goes")
+    site.change(processes=1)
+    site.reaches("Ready")
+    assert set(replicas(admin)) == {1, 2, 3}
+
+
 def test_no_topic_is_created_after_the_loss_of_all_volumes(site: Site) -> None:
     def owner_logs_in() -> bool:
         with suppress(ClientError), Admin(SERVICE, security=site.profile("owner")) as admin:

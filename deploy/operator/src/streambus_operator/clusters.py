@@ -58,7 +58,7 @@ def reconcile(api: Kubernetes, cluster: Document) -> Outcome:
         with ExitStack() as rest:  # these run last to first, even after a refusal
             rest.callback(_expand_volumes, api, cluster)
             rest.callback(_take, api, admin, cluster, seen, step)
-            if seen.cluster is not None and len(seen.members) >= cluster["spec"]["voters"]:
+            if seen.cluster is not None and len(seen.brokers) >= cluster["spec"]["voters"]:
                 check_identity(cluster, seen.cluster.cluster_id)
                 facts = {"clusterId": seen.cluster.cluster_id, "level": seen.cluster.level}
                 api.report(cluster, facts)
@@ -151,7 +151,12 @@ def _take(api: Kubernetes, admin: Admin, cluster: Document, seen: Observed, step
             api.report(cluster, {"balancedFor": 0})
             mark = {DRAINING: seen.cluster.cluster_id}
             api.patch(CLAIM, claim, {"metadata": {"annotations": mark}})
-            admin.replace_broker(step.broker, step.successor)
+            if step.host_id:
+                admin.remove_host(step.host_id, to=seen.members[step.successor].host_id or None)
+            else:
+                admin.replace_broker(step.broker, step.successor)
+        case Action.CANCEL_DRAIN if step.host_id:
+            admin.cancel_host_removal(step.host_id)
         case Action.CANCEL_DRAIN:
             admin.cancel_replacement(step.broker)
         case Action.UNMARK_CLAIM:

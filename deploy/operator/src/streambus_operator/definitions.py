@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from streambus_broker.kubernetes.values import CHOICES, type_of
+from streambus_broker.kubernetes.values import CHOICES, PROCESSES_UNSET, type_of
 from streambus_broker.kubernetes.yaml_writer import write
 from streambus_operator.resources import (
     CLUSTER,
@@ -57,9 +57,10 @@ def _cluster() -> Document:
     for key in ("imagePullPolicy", "kafkaAdvertise", "externalAdvertise"):
         fields[key] |= {"pattern": type_of(key).pattern}
     fields["voters"] |= {"default": 3, "enum": [1, 3, 5]}
+    fields["processes"] |= _TYPES[int] | {"maximum": type_of("processes").maximum}
     fields["storage"] |= {"pattern": r"^[0-9]+(\.[0-9]+)?[MGTP]i?$"}
     fields |= {
-        "replicas": _field(int, "Number of brokers. The operator moves the data.", default=3),
+        "replicas": _field(int, "Number of pods. The operator moves the data.", default=3),
         "securitySecret": _field(str, "Secret with your own ca.crt and ca.key.", minLength=1),
         "insecure": _field(bool, "Run without encryption and logins.", default=False),
         "paused": _field(
@@ -72,6 +73,7 @@ def _cluster() -> Document:
         *_immutable("voters", "insecure", "securitySecret", "storageClass"),
         _rule("self.replicas >= self.voters", "replicas must be at least voters"),
         _rule("self.voters > 1 || self.replicas == 1", "a cluster with one voter cannot grow"),
+        _rule("has(self.processes) || !has(oldSelf.processes)", PROCESSES_UNSET),
         _rule("!self.insecure || !has(self.securitySecret)", "choose insecure or securitySecret"),
         _rule(
             "!has(self.clusterSettings) || !('level' in self.clusterSettings)",

@@ -50,9 +50,8 @@ def observe(api: Kubernetes, admin: Admin, resource: Document, stateful_set: Doc
         if number in pods or not is_deleted(each)
     }
     balanced_for = resource.get("status", {}).get("balancedFor", size)
-    seen = Observed(
-        resource["spec"]["replicas"], size, balanced_for, pods, claims, cluster, silence
-    )
+    wanted, processes = resource["spec"]["replicas"], resource["spec"].get("processes")
+    seen = Observed(wanted, size, balanced_for, pods, claims, cluster, silence, processes=processes)
     if cluster is None or not seen.needs_partitions:
         return seen
     try:

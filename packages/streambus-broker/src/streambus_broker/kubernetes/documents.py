@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from streambus_broker.config.processes import PROCESSES_MAX
 from streambus_broker.kubernetes.values import IMAGE_USER
 from streambus_broker.kubernetes.yaml_writer import (
     NAME,
@@ -15,6 +16,14 @@ from streambus_broker.kubernetes.yaml_writer import (
 )
 
 CLIENTS, KAFKA, EXTERNAL, HTTP = 9092, 9094, 9095, 9192
+_RANGE_STARTS = {CLIENTS: CLIENTS, KAFKA: 9200, EXTERNAL: 9300}
+"""The pod's first port behind each Service port, if ``processes`` is set.
+
+Each range has room for the most processes, and does not depend on their number: after a decrease,
+surplus processes must stay reachable until their replicas have moved.
+"""
+PROCESSES_VARIABLE = "STREAMBUS_PROCESSES"
+"""Not a flag, because an earlier release would refuse that after a rollback of the image."""
 DATA = "/var/lib/streambus"
 SCRATCH = "/tmp"  # noqa: S108 - the pod's own
 SCRIPTS = "/etc/streambus/scripts"
@@ -110,12 +119,29 @@ def _resource(kind: str, version: str, name: str, spec: Any, key: str = "spec") 
     return {"apiVersion": version, "kind": kind, "metadata": metadata, key: spec}
 
 
+def _pod_port(port: int, kind: type[int | str] = int) -> IfElse:
+    return IfElse("processes", kind(_RANGE_STARTS[port]), kind(port))
+
+
+def _service_port(name: str, port: int) -> dict[str, Any]:
+    # A name is resolved for each pod, so it is right for both old and new pods of a rollout.
+    return {"name": name, "port": port, "targetPort": IfSet("processes", name)}
+
+
+def _policy_ports(port: int) -> dict[str, Any]:
+    last = _RANGE_STARTS[port] + PROCESSES_MAX - 1
+    return {
+        "port": port if port == CLIENTS else _pod_port(port),
+        "endPort": IfSet("processes", last),
+    }
+
+
 def _service(name: str, more: dict[str, Any], labels: dict[str, str]) -> dict[str, Any]:
     ports = [
         {"name": "clients", "port": CLIENTS},
         {"name": "http", "port": HTTP},
-        IfSet("kafka", {"name": "kafka", "port": KAFKA}),
-        IfSet("externalAdvertise", {"name": "external", "port": EXTERNAL}),
+        IfSet("kafka", _service_port("kafka", KAFKA)),
+        IfSet("externalAdvertise", _service_port("external", EXTERNAL)),
     ]
     service = _resource("Service", "v1", name, {**more, "selector": LABELS, "ports": ports})
     service["metadata"]["labels"] = LABELS | labels
@@ -123,7 +149,7 @@ def _service(name: str, more: dict[str, Any], labels: dict[str, str]) -> dict[st
 
 
 def _disruption_budget() -> dict[str, Any]:
-    """Build the PodDisruptionBudget, which allows one unavailable broker at a time.
+    """Build the PodDisruptionBudget, which allows one unavailable pod at a time.
 
     A pod counts as available once its replicas are in sync (`_probes`).
     """
@@ -134,16 +160,16 @@ def _disruption_budget() -> dict[str, Any]:
 def _network_policy() -> dict[str, Any]:
     brokers = {"podSelector": {"matchLabels": LABELS}}
     client_ports = [
-        {"port": CLIENTS},
+        _policy_ports(CLIENTS),
         IfSet("schemaRegistry", {"port": HTTP}),
-        IfSet("kafka", {"port": KAFKA}),
-        IfSet("externalAdvertise", {"port": EXTERNAL}),
+        IfSet("kafka", _policy_ports(KAFKA)),
+        IfSet("externalAdvertise", _policy_ports(EXTERNAL)),
     ]
     spec = {
         "podSelector": {"matchLabels": LABELS},
         "policyTypes": ["Ingress"],
         "ingress": [
-            {"from": [brokers], "ports": [{"port": CLIENTS}]},
+            {"from": [brokers], "ports": [_policy_ports(CLIENTS)]},
             {"from": Value("clients"), "ports": client_ports},
             {"from": Value("monitors"), "ports": [{"port": HTTP}]},
         ],
@@ -183,7 +209,7 @@ def _probe(path: str, **more: int) -> dict[str, Any]:
 def _probes() -> dict[str, Any]:
     """Build the container's health probes.
 
-    Each probe checks only its own broker, so that another broker's outage does not fail it.
+    Each probe checks only its own pod's processes, so that another pod's outage does not fail it.
     """
     return {
         # The next pod is not replaced until this broker's replicas are in sync. The probe succeeds
@@ -226,9 +252,12 @@ def _container() -> dict[str, Any]:
                 for name, path in fields.items()
             ),
             {"name": "VOTERS", "value": StringValue("voters")},
-            IfSet("kafka", {"name": "KAFKA_PORT", "value": str(KAFKA)}),
+            IfSet("processes", {"name": PROCESSES_VARIABLE, "value": StringValue("processes")}),
+            IfSet("kafka", {"name": "KAFKA_PORT", "value": _pod_port(KAFKA, str)}),
             IfSet("kafkaAdvertise", {"name": "KAFKA_ADVERTISE", "value": Value("kafkaAdvertise")}),
-            IfSet("externalAdvertise", {"name": "EXTERNAL_PORT", "value": str(EXTERNAL)}),
+            IfSet(
+                "externalAdvertise", {"name": "EXTERNAL_PORT", "value": _pod_port(EXTERNAL, str)}
+            ),
             IfSet(
                 "externalAdvertise",
                 {"name": "EXTERNAL_ADVERTISE", "value": Value("externalAdvertise")},
@@ -238,8 +267,8 @@ def _container() -> dict[str, Any]:
         "ports": [
             {"name": "clients", "containerPort": CLIENTS},
             {"name": "http", "containerPort": HTTP},
-            IfSet("kafka", {"name": "kafka", "containerPort": KAFKA}),
-            IfSet("externalAdvertise", {"name": "external", "containerPort": EXTERNAL}),
+            IfSet("kafka", {"name": "kafka", "containerPort": _pod_port(KAFKA)}),
+            IfSet("externalAdvertise", {"name": "external", "containerPort": _pod_port(EXTERNAL)}),
         ],
         **_probes(),
         # Wait until the service routes no new connections here. On SIGTERM, the broker then

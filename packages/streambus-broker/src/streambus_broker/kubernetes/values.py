@@ -8,6 +8,7 @@ from typing import Any
 from streambus_broker._compat import RENAMED_SETTINGS
 from streambus_broker._version import __version__
 from streambus_broker.config.broker import BrokerConfig
+from streambus_broker.config.processes import PROCESSES_MAX
 from streambus_broker.config.table import parse_settings
 from streambus_broker.errors import BrokerError
 from streambus_client.errors import InputError
@@ -32,6 +33,7 @@ class ValueType(NamedTuple):
         minimum: The lowest allowed number.
         pattern: The regular expression that a string must match.
         constants: Values of other types that are allowed too.
+        maximum: The highest allowed number, if there is one.
     """
 
     description: str
@@ -39,6 +41,7 @@ class ValueType(NamedTuple):
     minimum: int = 0
     pattern: str = ""
     constants: tuple[Any, ...] = ()
+    maximum: int | None = None
 
     def accepts(self, value: Any) -> bool:
         """Tell whether a value is valid according to `schema`."""
@@ -46,7 +49,7 @@ class ValueType(NamedTuple):
         if found not in self.types:
             return any(found == _json_type(each) and value == each for each in self.constants)
         if found in ("integer", "number"):
-            return bool(value >= self.minimum)
+            return bool(self.minimum <= value <= (self.maximum or value))
         return found != "string" or re.search(self.pattern, value) is not None
 
     def schema(self) -> dict[str, Any]:
@@ -54,6 +57,8 @@ class ValueType(NamedTuple):
         schema: dict[str, Any] = {"type": list(self.types)}
         if "integer" in self.types:
             schema["minimum"] = self.minimum
+        if self.maximum:
+            schema["maximum"] = self.maximum
         if self.pattern:
             schema["pattern"] = self.pattern
         return {"anyOf": [schema, {"enum": list(self.constants)}]} if self.constants else schema
@@ -73,8 +78,11 @@ CHOICES: dict[str, Choice] = {
     ),
     "imagePullPolicy": Choice("IfNotPresent", "When a node pulls the image."),
     "imagePullSecrets": Choice([], "Credentials for the image's registry: [{name: SECRET}]."),
-    "replicas": Choice(3, "Number of brokers, at least `voters`. Remove brokers before lowering."),
+    "replicas": Choice(3, "Number of pods, at least `voters`. Remove brokers before lowering."),
     "voters": Choice(3, "Number of initial voters. Never change it after the cluster has formed."),
+    "processes": Choice(
+        None, "Broker processes in each pod, one per core; by default one. Once set, keep it set."
+    ),
     "settings": Choice("", "Settings of the brokers, as lines of TOML."),
     "kafka": Choice(False, "Serve Kafka clients on port 9094."),
     "kafkaAdvertise": Choice(
@@ -96,11 +104,11 @@ CHOICES: dict[str, Choice] = {
     "assignedUser": Choice(
         False, "Ignore runAsUser, and let the platform assign the IDs, as OpenShift requires."
     ),
-    "storage": Choice("20Gi", "Size of each broker's volume."),
+    "storage": Choice("20Gi", "Size of each pod's volume."),
     "storageClass": Choice(None, "Storage class of the volumes; null for the default class."),
     "resources": Choice(
         {"requests": {"cpu": "1", "memory": "1Gi"}, "limits": {"memory": "2Gi"}},
-        "CPU and memory of each broker.",
+        "CPU and memory of each pod, for all of its processes together.",
     ),
     "nodeSelector": Choice({}, "Nodes that brokers may run on."),
     "affinity": Choice({}, "Affinity of the pods, for example to forbid two brokers on one node."),
@@ -140,6 +148,9 @@ _TYPE_OF_NAME = {
     "voters": ValueType(
         "an integer of at least 1", ("integer", "string"), minimum=1, pattern="^[1-9][0-9]{0,8}$"
     ),
+    "processes": ValueType(
+        f"an integer from 1 to {PROCESSES_MAX}", ("integer", "null"), 1, maximum=PROCESSES_MAX
+    ),
     "imagePullPolicy": ValueType(
         "Always, IfNotPresent or Never",
         ("string", "null"),
@@ -163,6 +174,17 @@ TOO_FEW_REPLICAS = (
 """The error message for ``replicas`` below ``voters``, shared by the command and the chart."""
 SHARED_ADDRESS = "%s must contain {ordinal}: each broker needs its own address"
 KAFKA_DISABLED = "kafkaAdvertise requires kafka=true"
+SHARED_PORTS = (
+    "%s must leave %d consecutive ports to each pod: put {ordinal} into the host, or write a port"
+    " such as 31{ordinal}00"
+)
+TOO_LITTLE_MEMORY = "resources.limits.memory must be at least %dMi for %d processes"
+PROCESSES_IN_SETTINGS = "settings: set processes as a value of its own, which also opens the ports"
+PROCESSES_UNSET = "processes cannot be unset, which would close ports in use; set it to 1 instead"
+PROCESS_MEMORY_MIB = 256
+QUANTITY = r"^([0-9]+(?:\.[0-9]+)?(?:[eE]\+?[0-9]+)?)([KMG]i|[kMG]|)$"
+"""A memory limit's number and unit. Limits in larger units are always high enough."""
+UNIT_BYTES = {"": 1, "k": 10**3, "M": 10**6, "G": 10**9, "Ki": 2**10, "Mi": 2**20, "Gi": 2**30}
 
 
 def type_of(name: str) -> ValueType:
@@ -209,7 +231,26 @@ def resolve_values(given: dict[str, Any]) -> dict[str, Any]:
     if values["kafkaAdvertise"] and not values["kafka"]:
         raise InvalidValueError(KAFKA_DISABLED)
     _check_settings(values["settings"] or "")
+    if values["processes"]:
+        values["processes"] = int(values["processes"])
+        _check_processes(values, replicas)
     return values
+
+
+def _check_processes(values: dict[str, Any], replicas: int) -> None:
+    """Refuse a number of processes for which the pods lack advertised ports or memory."""
+    count = values["processes"]
+    for name in POD_ADDRESSES:
+        host, _, port = (values[name] or "").partition(":")
+        if replicas > 1 and host and "{ordinal}" not in host:
+            first, second = (int(port.replace("{ordinal}", each)) for each in "01")
+            if second - first < count:
+                raise InvalidValueError(SHARED_PORTS % (name, count))
+    needed_mib = count * PROCESS_MEMORY_MIB
+    match values["resources"]:
+        case {"limits": {"memory": limit}} if parts := re.match(QUANTITY, str(limit)):
+            if 0 < float(parts[1]) * UNIT_BYTES[parts[2]] < needed_mib * UNIT_BYTES["Mi"]:
+                raise InvalidValueError(TOO_LITTLE_MEMORY % (needed_mib, count))
 
 
 def _check_settings(text: str) -> None:
@@ -223,6 +264,8 @@ def _check_settings(text: str) -> None:
         written = parse_toml(text, "settings")
     except InputError as error:
         raise InvalidValueError(str(error)) from error
+    if "processes" in written:
+        raise InvalidValueError(PROCESSES_IN_SETTINGS)
     renamed = {RENAMED_SETTINGS.get(key, key): value for key, value in written.items()}
     _, problems = parse_settings(BrokerConfig, renamed, "settings")
     if problems:

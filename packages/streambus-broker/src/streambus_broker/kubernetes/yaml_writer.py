@@ -35,8 +35,8 @@ class IfElse(NamedTuple):
     """Renders as ``given`` if the chart value ``name`` is set and not empty, else ``missing``."""
 
     name: str
-    given: str | bool
-    missing: str | bool
+    given: str | int
+    missing: str | int
 
 
 class IfSet(NamedTuple):
