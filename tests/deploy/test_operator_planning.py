@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from streambus_broker.config.processes import process_node_id
 from streambus_client import ClusterDescription, ClusterMember, PartitionInfo, PartitionTrouble
 from streambus_operator.planning import Action, Claim, Observed, Pod, next_step
 
@@ -48,7 +49,42 @@ def seen(size: int = 3, **changes: Any) -> Observed:
     return replace(found, partitions=partitions) if found.needs_partitions else found
 
 
+def second(number):
+    return process_node_id(number, 1)
+
+
+def doubled(size=3, *, processes=2, level=7, members=None, **changes):
+    """Like `seen`, with two processes in each pod. The controller is pod 3's second process."""
+    found, altered = seen(size, **changes), members or {}
+    both = tuple(
+        replace(each, **{"node_id": n, "role": role, "host_id": f"host-{pod}"} | altered.get(n, {}))
+        for pod, each in found.members.items()
+        for n, role in ((pod, each.role), (second(pod), "learner"))
+        if altered.get(n, {}) is not None
+    )
+    cluster = replace(found.cluster, members=both, controller=second(3), level=level)
+    return replace(found, cluster=cluster, processes=processes)
+
+
+LEAVING = {"replaced_by": 1}
 STEPS = {
+    "restart the controller's pod last": (doubled(pods=ALL_OLD), Action.EVICT_POD, 2),
+    "roll back before finalizing": (doubled(pods={1: OLD}, level=6), Action.EVICT_POD, 1),
+    "drain a process that was left out": (
+        doubled(4, wanted=3, members={4: LEAVING}, claims={4: DRAINING}),
+        Action.DRAIN,
+        4,
+    ),
+    "complete a cancellation": (
+        doubled(4, members={second(4): LEAVING}, claims={4: DRAINING}),
+        Action.CANCEL_DRAIN,
+        4,
+    ),
+    "count the copy of another pod's second process": (
+        doubled(claims={2: LOST}, replicas=(2, second(3))),
+        Action.DISCARD_VOLUME,
+        2,
+    ),
     "grow": (seen(wanted=5), Action.RESIZE, 5),
     "rebalance after growing": (seen(4, balanced_for=3), Action.REBALANCE, 0),
     "drain the last broker first": (seen(5, wanted=3), Action.DRAIN, 5),
@@ -96,6 +132,26 @@ STEPS = {
     ),
 }
 HALTS = {
+    "all processes run": (doubled(), "all replicas are in sync"),
+    "a second process's last copy": (doubled(claims={2: LOST}, replicas=(second(2),)), "no other"),
+    "a second process keeps pod and volume": (
+        doubled(4, wanted=3, members={4: None, second(4): LEAVING}, claims={4: DRAINING}),
+        "off broker 4",
+    ),
+    "a second process still serves": (
+        doubled(pods={2: HANGING._replace(outdated=True)}, members={2: FENCED}),
+        "not ready",
+    ),
+    "a second process is down": (doubled(pods=ALL_OLD, members={second(1): FENCED}), "is fenced"),
+    "a process is retiring": (
+        doubled(4, wanted=3, members={second(4): {"replaced_by": 4}}),
+        "must finish first",
+    ),
+    "two pods share a host": (doubled(4, wanted=3, members={1: {"host_id": "host-4"}}), "share"),
+    "fewer processes": (doubled(processes=1), "from 2 to 1 processes"),
+    "more processes": (doubled(members={second(2): None}), "broker 2 is going from 1 to 2"),
+    "processes before finalizing": (doubled(level=6), "finalized"),
+    "forgotten processes": (doubled(processes=None), "set processes"),
     "the other copy is lost too": (seen(5, claims={4: LOST, 5: LOST}, replicas=(4, 5)), "no other"),
     "a hanging image spreads no further": (
         seen(pods={1: OLD_DOWN, 2: HANGING, 3: OLD}),
@@ -136,3 +192,8 @@ def test_operator_waits_and_reports_the_reason(case: str) -> None:
 
 def test_a_successor_is_in_the_same_rack() -> None:
     assert next_step(seen(5, wanted=3, members={2: {"replicas": 9}})).successor == 2
+
+
+def test_only_a_pod_with_several_processes_is_drained_by_host():
+    assert next_step(doubled(4, wanted=3))[2:] == (Action.DRAIN, 4, 1, "host-4")
+    assert next_step(doubled(4, wanted=3, members={second(4): None})).host_id is None

@@ -36,6 +36,11 @@ CHOSEN: dict[str, dict[str, Any]] = {
         "runAsUser": 1000680000, "schemaRegistry": True,
         "externalAdvertise": "b{ordinal}.example:9095",
     },
+    "cores": {
+        "processes": 100, "kafka": True, "kafkaAdvertise": "k.example:31{ordinal}00",
+        "externalAdvertise": "b{ordinal}.example:9095", "resources": {"limits": {"memory": "25Gi"}},
+    },
+    "one core": {"processes": 1, "kafka": True, "resources": None},
     "missing": {"kafka": None, "kafkaAdvertise": None, "runAsUser": None, "assignedUser": None},
     "lines": {"settings": '# a comment\nlog_levels = """\nnetwork=debug"""\n'},
     "stopped": {"replicas": 0, "voters": "3", "securitySecret": False, "serviceMonitor": "true"},
@@ -56,6 +61,14 @@ REFUSED = [
     ({"kafkaAdvertise": "k{pod}:9094"}, "kafkaAdvertise"),
     ({"kafkaAdvertise": "kafka.example:9094"}, "each broker needs its own address"),
     ({"externalAdvertise": "bus.example:9095"}, "externalAdvertise must contain"),
+    ({"processes": 0}, "processes"),
+    ({"processes": 101}, "processes"),
+    ({"processes": "auto"}, "processes"),
+    ({"processes": 9}, "at least 2304Mi for 9 processes"),
+    ({"processes": 4, "resources": {"limits": {"memory": "1G"}}}, "at least 1024Mi"),
+    ({"processes": 4, "resources": {"limits": {"memory": 10**9}}}, "at least 1024Mi"),
+    ({"processes": 2, "externalAdvertise": "b.example:3100{ordinal}"}, "2 consecutive ports"),
+    ({"settings": "processes = 2"}, "a value of its own"),
     ({"runAsUser": 0}, "runAsUser"),
     ({"storage": "20GB"}, "storage"),
     ({"imagePullPolicy": "always"}, "imagePullPolicy"),
@@ -182,3 +195,25 @@ def test_the_user_is_chosen_or_left_to_the_platform(values, user):
     pod = by_name(manifests(values, "bus", "shop"))["StatefulSet", "bus"]["spec"]["template"]
     context = pod["spec"]["securityContext"]
     assert {context.get(key) for key in ("runAsUser", "runAsGroup", "fsGroup")} == {user}
+
+
+@pytest.mark.parametrize("count", [1, 100])
+def test_the_ports_of_surplus_processes_stay_open(count):
+    found = by_name(manifests(CHOSEN["cores"] | {"processes": count}, "bus", "shop"))
+    (container,) = found["StatefulSet", "bus"]["spec"]["template"]["spec"]["containers"]
+    env = {each["name"]: each.get("value") for each in container["env"]}
+    firsts = [int(env[f"{each}_PORT"]) for each in ("CLIENT", "KAFKA", "EXTERNAL")]
+    peers, clients, monitors = (
+        {n for each in rule["ports"] for n in range(each["port"], max(each.values()) + 1)}
+        for rule in found["NetworkPolicy", "bus"]["spec"]["ingress"]
+    )
+    assert env["STREAMBUS_PROCESSES"] == str(count)
+    assert peers == set(range(9092, 9192))
+    assert sorted(clients) == [first + index for first in firsts for index in range(100)]
+    assert clients.isdisjoint(monitors)
+    named = {each["name"]: each["containerPort"] for each in container["ports"]}
+    routes = {
+        each["port"]: named.get(each.get("targetPort"), each["port"])
+        for each in found["Service", "bus"]["spec"]["ports"]
+    }
+    assert [routes[port] for port in (9092, 9094, 9095)] == firsts
