@@ -61,6 +61,7 @@ def test_variables_of_other_readers_get_no_warning():
     environment = dict.fromkeys([*ours, *names, "STREAMBUS_TEST_GO"], "tcp://127.0.0.1:9092")
     # The health probe reads these two settings of the broker, so they need valid values.
     environment |= {"STREAMBUS_LISTEN": "127.0.0.1:9092", "STREAMBUS_HTTP": "off"}
+    environment["STREAMBUS_PROCESSES"] = "2"  # a setting too, which the chart writes
     assert load_config(None, environment).warnings == []
 
 
