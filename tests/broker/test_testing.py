@@ -66,7 +66,9 @@ def test_random_faults_lose_nothing() -> None:
         async with AsyncConsumer(
             cluster.address, "t", start="earliest", random=cluster.random
         ) as consumer:
-            values = [record.value for record in await consumer.poll(timeout=20)]
+            values = []  # a new leader shows the latest records once its followers have fetched
+            while records := await consumer.poll(timeout=20):
+                values += [record.value for record in records]
         assert values == [b"%d" % number for number in range(5)]
 
     cluster.run(program)

@@ -36,6 +36,8 @@ class Reader:
     def runs(self, frame):
         """Whether a frame is part of `read`, other than a finalizer or a lookup request."""
         for each, _ in walk_stack(frame):
+            if each.f_globals.get("__name__") == "weakref":
+                return False
             if each.f_code.co_name in ("_read_until_error", "_run", "__del__"):
                 return each.f_code.co_name == "_read_until_error"
         return False

@@ -37,10 +37,11 @@ async def test_retry_does_not_wait_for_the_backlog_of_other_keys(world):
 @simulated(brokers=1)
 async def test_new_records_pass_those_that_a_member_gets_one_at_a_time(world):
     await world.send(10)
-    crashing = await world.create(attempts_max=2)
-    await crashing.fetch()
-    crashing.link.close()
-    member = await world.member()
+    member = await world.create(attempts_max=5)  # a last attempt would run alone
+    for _ in range(2):
+        await member.fetch(wait_ms=1000)
+        member.link.close()
+        member = await world.member()
     assert offsets(await member.fetch(wait_ms=1000)) == [0]
     fetching = asyncio.create_task(member.fetch(5, wait_ms=500))
     await asyncio.sleep(0.1)
