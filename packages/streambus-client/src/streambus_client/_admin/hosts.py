@@ -65,6 +65,8 @@ def remove_host(
 ) -> Operation[tuple[ReplicaMove, ...]]:
     """Begin or plan the removal of a host."""
     action = "plan_host" if validate_bool("dry_run", dry_run) else "begin_host"
+    if to is not None:
+        validate_str("to", to)
     cluster = yield from describe_cluster(session, deadline)
     old_id = members_on(cluster, host_id)[0].node_id
     new_id = -1 if to is None else members_on(cluster, to)[0].node_id

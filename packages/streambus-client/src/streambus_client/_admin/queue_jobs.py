@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 from streambus_client._admin.queue_leaders import fetch_statuses
 from streambus_client._admin.queues import fetch_queue
-from streambus_client._arguments import validate_int, validate_str
+from streambus_client._arguments import check_topic, validate_int, validate_str
 from streambus_client._network.operations import request_leader
 from streambus_client._types import TopicPartition
 from streambus_client.errors import InvalidArgumentError
@@ -100,6 +100,8 @@ def list_jobs(
     """List one page, from the partitions whose counts say that they may have such jobs."""
     if validate_str("state", state) not in _COUNTED_AS:
         raise InvalidArgumentError("state", f"is {state!r}; use running, delayed or dead")
+    if topic is not None:
+        check_topic(topic)
     limit, (first, first_offset) = validate_int("limit", limit, 1, LIMIT_MAX), _parse_cursor(cursor)
     until_s = min(session.clock() + _PAGE_S_MAX, (session.clock() + deadline) / 2)
     group = yield from fetch_queue(session, name, deadline)
