@@ -113,24 +113,6 @@ async def test_a_lowered_limit_does_not_let_a_crash_end_a_job_that_was_not_alone
 
 
 @simulated(brokers=1)
-async def test_a_cancelled_handler_can_finish_its_cleanup(world):
-    await world.create(attempts_max=1)
-    await world.send(1)
-    cleaned = []
-
-    async def handle(record):
-        try:
-            await asyncio.sleep(100)
-        finally:
-            await asyncio.sleep(2)
-            cleaned.append(record.offset)
-
-    async with consumer(world, handler_timeout_ms=3000) as queue, queue.running(handle):
-        await asyncio.sleep(8)
-    assert cleaned == [0]
-
-
-@simulated(brokers=1)
 async def test_an_isolated_job_is_reclaimed_and_postponed_across_a_restart(world):
     await world.create(attempts_max=2, retry_wait_ms=0, order="key")
     await world.send(2, key=lambda _: b"k")

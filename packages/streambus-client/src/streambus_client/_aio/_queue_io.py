@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-import asyncio
 import inspect
 import math
-from contextlib import asynccontextmanager, suppress
+from contextlib import suppress
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any
 
@@ -19,7 +18,7 @@ from streambus_client._queue.demand import SPARE_WORKERS_MAX, Run, Worker
 from streambus_client.errors import ClientClosedError, OtherProcessError
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
+    from collections.abc import Awaitable, Callable, Coroutine
 
     from streambus_client._aio._tasks import Job
     from streambus_client._group.options import RunOptions
@@ -28,7 +27,6 @@ if TYPE_CHECKING:
 
 _YIELD_INTERVAL_S = 0.002
 """A program that never awaits anything else must still let the locks be renewed."""
-_CLEANUP_S = 5.0
 _WORKER: ContextVar[Worker] = ContextVar("queue_worker")
 
 
@@ -84,7 +82,8 @@ class AsyncQueueClient(AsyncClient):
 
         async def work_until_cancelled(worker: Worker) -> None:
             _WORKER.set(worker)
-            async with _cancellable() as worker.cancel:
+            with anyio.CancelScope() as scope:
+                worker.cancel = scope.cancel
                 await work(run, worker)
 
         async with anyio.create_task_group() as tasks:
@@ -125,28 +124,6 @@ class AsyncQueueClient(AsyncClient):
             self._network.request_close()
             if self._serving is not None:
                 await self._serving.finished.wait()
-
-
-@asynccontextmanager
-async def _cancellable() -> AsyncIterator[Callable[[], None]]:
-    """Yield a function that ends the block.
-
-    Code for asyncio expects one cancellation, after which it can await its cleanup. A cancel scope
-    would interrupt that too, so there it only limits the cleanup's time.
-    """
-    with anyio.CancelScope() as scope:
-        if anyio.get_cancelled_exc_class() is not asyncio.CancelledError:
-            yield scope.cancel
-            return
-
-        def cancel() -> None:
-            if timeout.when() is None:
-                timeout.reschedule(now := anyio.current_time())
-                scope.deadline = now + _CLEANUP_S
-
-        with suppress(TimeoutError):
-            async with asyncio.timeout(None) as timeout:
-                yield cancel
 
 
 def _as_async(function: Callable[..., Any], threads: int) -> Callable[..., Awaitable[object]]:
