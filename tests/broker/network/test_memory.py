@@ -138,7 +138,7 @@ def test_a_fetch_waits_for_memory_while_a_producer_does_not(read):
     site.run(program, limit_s=600)
 
 
-def test_an_unread_response_expires_even_if_nobody_needs_its_memory():
+def test_an_unread_response_expires_without_memory_pressure():
     async def program():
         budget = MemoryBudget(asyncio.get_running_loop(), 256 * MIB, 20)
         stalled, slow = Reader(budget, 999, stalls=True), Reader(budget, 999)

@@ -68,7 +68,7 @@ class Resizer:
         return self._id(index) in state.removed and self._id(index) not in state.brokers
 
     async def step(self, indexes: list[int], sizes: Mapping[PartitionKey, int]) -> str:
-        """Take a step towards running only these processes; return what is left, or ""."""
+        """Take a step towards running only these processes; return the remaining work, or ""."""
         if not await self._is_current():
             return _NO_CLUSTER
         state, kept = self._node.state, list(map(self._id, indexes))

@@ -221,7 +221,7 @@ class Supervisor:
             pause_s = min(1.3 * pause_s, _STEP_S_MAX)
 
     async def _step(self) -> str:
-        """Take the next step; return what is left to do, or ""."""
+        """Take the next step; return the remaining work, or ""."""
         first = self._children[0]
         self._obstacle = self._obstacle if self._unstarted else ""
         await self._discard_removed()
@@ -272,7 +272,7 @@ class Supervisor:
         return {index: answer for index, answer in answers if answer is not None}
 
     def _states(self) -> tuple[list[ProcessState], str]:
-        """The processes that should be running, and what is left of a change of their number."""
+        """The processes that should be running, and the remaining work of a resize."""
         now_s, states = asyncio.get_running_loop().time(), []
         for index in sorted(self._existing | (set() if self._obstacle else self._unstarted)):
             state = ProcessState(index, process_node_id(self._config.node_id, index))

@@ -126,7 +126,7 @@ def combine_health(
     Args:
         healths: The health of the processes that answered, by index; always of process 0.
         states: The processes that should be running.
-        progress: What is left of a change in the number of processes; empty if nothing is.
+        progress: The remaining work of a change in the number of processes, or empty.
     """
     components = []
     for parts in zip(*(each.components for each in healths.values()), strict=True):

@@ -53,7 +53,7 @@ if TYPE_CHECKING:
 _RECORD_LIMIT = 1
 """The acquire mode in which a fetch never exceeds its limit (KIP-1206)."""
 _RESERVED_WAIT_MS = 5
-"""librdkafka asks one broker at a time, and must soon reach the one that has reserved it."""
+"""librdkafka asks one broker at a time, and must soon reach the broker with its reservation."""
 _NOTHING = (OK, b"", ())
 
 
