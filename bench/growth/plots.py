@@ -7,10 +7,13 @@ from typing import TYPE_CHECKING
 from bench.drawing import OURS_COLOUR, plt, save
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
+    from collections.abc import Mapping
     from pathlib import Path
 
     from bench.growth.gauge import Reading
+
+Curves = dict[tuple[str, str], dict[str, dict[float, float]]]
+"""Figures by quantity and unit, then by process or flow, then by minute."""
 
 
 def over_size(part: str, curve: Mapping[int, Reading]) -> Path:
@@ -34,17 +37,20 @@ def over_size(part: str, curve: Mapping[int, Reading]) -> Path:
     return save(figure, f"growth-{part}")
 
 
-def over_time(minutes: Sequence[float], series: Mapping[tuple[str, str], Sequence[float]]) -> Path:
-    """Draw a panel for each curve of the soak; ``series`` has them by name and unit."""
-    figure, panels = plt.subplots(len(series) // 2, 2, figsize=(9, 7), sharex=True)
-    for axes, ((what, unit), values) in zip(panels.flat, series.items(), strict=True):
-        axes.plot(minutes, values, color=OURS_COLOUR, linewidth=1)
+def over_time(curves: Curves) -> Path:
+    """Draw a panel for each quantity of the soak test."""
+    figure, panels = plt.subplots(-(-len(curves) // 2), 2, figsize=(9, 8), sharex=True)
+    for axes, ((what, unit), lines) in zip(panels.flat, curves.items(), strict=False):
+        for name, points in lines.items():
+            axes.plot(list(points), list(points.values()), label=name, linewidth=1)
         axes.set_title(what, fontsize=10)
         axes.set_ylabel(unit)
-        if unit.startswith("µs"):
+        if unit == "ms":
             axes.set_yscale("log")
+            axes.set_ylim(min(1, axes.get_ylim()[0]), 4 * axes.get_ylim()[1])
         else:
-            axes.set_ylim(0, 1.1 * max(values))
+            axes.set_ylim(0, 1.25 * axes.get_ylim()[1])
+        axes.legend(fontsize=7, ncols=3, loc="upper left")
         axes.grid(visible=True, alpha=0.3)
     for axes in panels[-1]:
         axes.set_xlabel("minutes")
