@@ -70,7 +70,8 @@ class World:
         certificates = Certificates(path / "certificates")
         self.log = io.StringIO()
         given = {"security": certificates.broker(1), "auto_create_topics": True} | settings
-        config = config_for(path / "data", **given)
+        self.data_dir = path / "data"
+        config = config_for(self.data_dir, **given)
         self.running = held.enter_context(EmbeddedBroker(config, log_stream=self.log))
         self.address = self.running.address
         self.authority = certificates.path / "user-admin" / "ca.crt"
@@ -357,7 +358,7 @@ def test_a_login_that_spans_a_change_of_the_password_fails(world: World) -> None
 # --- information disclosure --------------------------------------------------------------------
 
 
-def test_no_password_is_in_a_log_or_a_representation(world: World, tmp_path: Path) -> None:
+def test_no_password_is_in_a_log_or_a_representation(world: World) -> None:
     planted = "planted-secret-31337"
     security = world.security("ann", planted)
     with world.raw() as client:
@@ -380,8 +381,9 @@ def test_no_password_is_in_a_log_or_a_representation(world: World, tmp_path: Pat
     assert planted.encode() not in state.encode()
     kept = state.users.passwords["eve"][SCRAM_SHA_256]
     assert repr(kept.stored_key) not in repr(state)
-    for path in (tmp_path.parent).rglob("*"):
-        assert not path.is_file() or planted.encode() not in path.read_bytes()
+    stored = b"".join(path.read_bytes() for path in world.data_dir.rglob("*") if path.is_file())
+    assert kept.stored_key in stored
+    assert planted.encode() not in stored
     assert planted not in world.log.getvalue()
 
 
