@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 
 _SEARCHED = ["service", "keyed"]
 _SEARCHED_SYSTEMS = ["kafka", "listener", "native"]
-_DRAIN_S = 4
+_DRAIN_S, _SEARCH_WINDOW_S = 4, 5
 _STEAL_CORES_MAX, _ATTEMPTS_MAX = 0.06, 3
 _WARM_UP = Shape(1, 12, 4, 2, 4_000, 500)
 """Many small requests, so that the JVM compiles Kafka's request path early."""
@@ -52,9 +52,9 @@ class Runner:
         return self._quiet_turn(name, system, parse_shape(name), timing)
 
     def search(self, name: str, system: str) -> dict[str, float]:
-        """Find a shape's sustainable rate, with turns of half the length."""
+        """Find a shape's sustainable rate, with short turns."""
         options, shape = self._options, parse_shape(name)
-        timing = Timing(options.lead_in / 2, options.seconds / 2, 2 * results.P99_MS_MAX / 1e3)
+        timing = Timing(options.lead_in / 2, _SEARCH_WINDOW_S, 2 * results.P99_MS_MAX / 1e3)
 
         def p99_ms_at(rate: int) -> float:
             load = shape._replace(rate=rate)
@@ -120,7 +120,7 @@ def _parse(arguments: list[str]) -> argparse.Namespace:
     add("--shapes", nargs="+", default=[], metavar="SHAPE", help="measure these at their own rate")
     add("--search", nargs="+", default=[], metavar="SHAPE", help="find their sustainable rate")
     add("--systems", nargs="+", choices=SYSTEMS, help="default: all; a search omits kafka-fsync")
-    add("--seconds", type=float, default=5, help="length of the measured window")
+    add("--seconds", type=float, default=60, help="length of the measured window")
     add("--lead-in", type=float, default=2, help="seconds of load before each window")
     add("--warm", type=float, default=80, help="seconds of load on a new Kafka cluster")
     add("--rounds", type=int, default=1, help="repeats of each turn; the median is reported")

@@ -43,15 +43,15 @@ P99_MS_MAX = 100
 _SEARCH_RANGE = (1_000, 256_000)
 _DELIVERED_SHARE = 0.97
 """Records in flight at the window's edges make the delivered rate vary by a few percent."""
+_BASELINES = {"floor": "kafka-fsync", "goal": "kafka"}
+"""Floors compare at equal durability, and goals with Kafka's default."""
 _TARGETS = (
-    ("listener", "p99", "floor", ratio_at_most(2)),
+    ("listener", "p99", "floor", ratio_at_most(1)),
     ("listener", "p99", "goal", ratio_at_most(1)),
     ("listener", "memory", "floor", at_most(125)),
     ("listener", "memory", "goal", at_most(100)),
     ("listener", SUSTAINABLE, "goal", ratio_at_least(2)),
-    ("native", "p50", "floor", ratio_at_most(1.5)),
-    ("native", "p50", "goal", ratio_at_most(0.25)),
-    ("native", "p99", "floor", ratio_at_most(1.5)),
+    ("native", "p99", "floor", ratio_at_most(0.5)),
     ("native", "p99", "goal", ratio_at_most(0.25)),
     ("native", "memory", "floor", at_most(125)),
     ("native", "memory", "goal", at_most(100)),
@@ -132,15 +132,16 @@ def offered_rate(shape: str) -> Target:
 
 
 def check_targets(figures: Figures) -> Iterator[Verdict]:
-    """Compare StreamBus's figures with their targets; the baseline is default Kafka."""
+    """Compare StreamBus's figures with their targets."""
     for shape, systems in figures.items():
-        kafka, targets = systems.get("kafka", {}), list(_TARGETS)
-        offered = offered_rate(shape)
-        if offered.met_by(kafka.get("delivered", math.inf)):
+        baselines = {level: systems.get(name, {}) for level, name in _BASELINES.items()}
+        targets, offered = list(_TARGETS), offered_rate(shape)
+        if offered.met_by(baselines["floor"].get("delivered", math.inf)):
             targets += [(name, "delivered", "floor", offered) for name in ("listener", "native")]
         for system, metric, level, target in targets:
             if metric in (ours := systems.get(system, {})):
-                met = Row(metric, ours[metric], "", baseline=kafka.get(metric), target=target).met
+                baseline = baselines[level].get(metric)
+                met = Row(metric, ours[metric], "", baseline=baseline, target=target).met
                 yield Verdict(
                     shape, system, metric, level, not is_lower_bound(ours, metric) and met
                 )

@@ -57,7 +57,7 @@ def markdown(figures: Figures, *, verdicts: bool = True) -> str:
             for shape, systems in figures.items()
             if any(metrics[0] in each for each in systems.values())
         ]
-        if rows:
+        if rows and (verdicts or "delivered" not in metrics):  # the docs' chart shows shortfalls
             head = [["Shape", *SYSTEMS.values()], ["---", *["---:"] * len(SYSTEMS)]]
             lines += ["", f"### {title} ({UNITS[metrics[0]]})", ""]
             lines += [f"| {' | '.join(row)} |" for row in head + rows]

@@ -41,20 +41,21 @@ def test_search_ends_just_below_the_limit(limit):
         ({}, {"p99": 16, "memory": 126}, {"p99", "memory"}),
         ({}, {"delivered": 1500}, {"delivered"}),
         ({"delivered": 1800}, {"delivered": 1500}, set()),
-        ({}, {"overdue": 1}, {"p50", "p99"}),
+        ({}, {"overdue": 1}, {"p99"}),
     ],
 )
-def test_floors_are_judged_against_default_kafka(kafka, native, missed):
-    assert missed_floors({"service": {"kafka": TURN | kafka, "native": TURN | native}}) == missed
+def test_floors_are_judged_at_equal_durability(kafka, native, missed):
+    systems = {"kafka": TURN, "kafka-fsync": TURN | {"p99": 30} | kafka, "native": TURN | native}
+    assert missed_floors({"service": systems}) == missed
 
 
 def test_partial_run_is_merged_and_its_losses_are_shown(tmp_path):
     slow = TURN | {"p99": 900, "delivered": 1500}
-    for system, turn in (("kafka", TURN), ("native", TURN), ("native", slow)):
+    for system, turn in (("kafka-fsync", TURN), ("native", TURN), ("native", slow)):
         path = Report("workloads", rows=list(as_rows("service", system, [turn]))).save(tmp_path)
     content = json.loads(path.read_bytes())
     figures = from_rows(content["rows"])
-    assert figures == {"service": {"kafka": TURN, "native": slow}}
+    assert figures == {"service": {"kafka-fsync": TURN, "native": slow}}
     assert "4 / **900** ✗" in markdown(figures)
     assert "4 / 900, delivers 1,500/s" in workloads(content)
 
