@@ -163,7 +163,10 @@ def _read_kafka(run: Run, until_s: float) -> None:
     with closing(confluent_kafka.Consumer(settings)) as consumer:
         consumer.subscribe([run.flow.name])
         while time.monotonic() < until_s:
-            if (message := consumer.poll(1)) is not None:
+            # consume() with a timeout would wait for a full batch.
+            if (first := consumer.poll(1)) is None:
+                continue
+            for message in (first, *consumer.consume(5000, 0)):
                 if message.error():
                     raise confluent_kafka.KafkaException(message.error())
                 run.receive(message.value())
