@@ -1,6 +1,7 @@
 """Clients get the addresses of their listener, and are told when those are unreachable."""
 
 import asyncio
+import io
 import subprocess
 from contextlib import ExitStack, contextmanager
 
@@ -158,6 +159,23 @@ def test_unreachable_advertised_addresses_are_named():
 
         with pytest.raises(ClientError, match=cause):
             asyncio.run(create())
+
+
+def test_an_address_that_two_brokers_advertise_is_named():
+    (out,), log = local_addresses(1), io.StringIO()
+    cause = f"brokers . and . both advertise {out}"
+    copied = BOTH | {"log_stream": log, "advertised_listeners": f"out://{out}"}
+    with cluster(copied | {"listeners": f"out://{out},peers://{ANY}"}, copied) as (first, _):
+        with Admin(first.address) as admin:
+            (led,) = (e.partition for e in admin.describe_topic("t").partitions if e.leader == 2)
+        with Producer(out, delivery_timeout_ms=2000) as producer:
+            with pytest.raises(ClientError, match=cause):
+                producer.send("t", b"x", partition=led)
+            with pytest.raises(ClientError, match=cause):
+                producer.submit("t", b"x", partition=led).result()
+        with Admin(out) as admin:
+            assert "broker 1 responds there" in str(admin.cluster_health().problems)
+    assert f"brokers 2 and 1 both advertise {out}" in log.getvalue()
 
 
 def test_listeners_added_during_an_upgrade_are_registered_once_it_is_final(tmp_path):

@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
-from typing import Any, Self
+from typing import TYPE_CHECKING, Any, Self
 
+from streambus_broker.config.addresses import join_address
 from streambus_broker.config.features import Feature
 from streambus_broker.config.listeners import DEFAULT, INTER_BROKER, KAFKA
 from streambus_protocol import NamedTuple
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator
 
 NO_BROKER = -1
 _FIELDS_WRITTEN_MIN = 17  # later ones are omitted while empty, as in the releases without them
@@ -102,6 +106,26 @@ class BrokerRecord(NamedTuple):
         if is_kafka and self.kafka_port and listener in (DEFAULT, KAFKA):
             return self.kafka_host, self.kafka_port
         return None
+
+    def address_conflicts(self, others: Iterable[BrokerRecord]) -> Iterator[str]:
+        """Describe each live broker that advertises one of this broker's addresses to clients.
+
+        Listeners with different names may be in different networks, and so do not conflict.
+        """
+        own = self._client_addresses()
+        for other in others:
+            if other.broker_id == self.broker_id or other.fenced:
+                continue
+            if shared := own & other._client_addresses():
+                yield (
+                    f"brokers {self.broker_id} and {other.broker_id} both advertise"
+                    f" {join_address(*min(shared)[1:])}, so clients cannot choose between them:"
+                    " correct advertise, advertised_listeners or kafka_advertise"
+                )
+
+    def _client_addresses(self) -> set[tuple[str, str, int]]:
+        named = {each[:3] for each in self.listeners} or {(DEFAULT, self.host, self.port)}
+        return named | {(KAFKA, self.kafka_host, self.kafka_port)} if self.kafka_port else named
 
     def peer_addresses(self, configured: tuple[str, int] | None) -> list[tuple[str, int]]:
         """Where other brokers may find this broker, best first.

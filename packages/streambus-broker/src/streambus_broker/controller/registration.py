@@ -86,10 +86,10 @@ def register(state: ClusterState, index: int, command: c.RegisterBroker) -> Meta
         return succession.ensure_leader(record)
 
     topics = state.map_partitions(change)
-    warnings: tuple[str, ...] = ()
+    warnings = tuple(broker.address_conflicts(state.brokers.values()))
     if lost_records:
         what = "another" if lost_disk else "an older copy of its"
-        warnings = (f"broker {broker.broker_id} came back with {what} data directory",)
+        warnings += (f"broker {broker.broker_id} came back with {what} data directory",)
     stamps = None
     if command.stamp:
         stamps = state.stamps | {broker.broker_id: command.stamp}

@@ -212,7 +212,8 @@ class Node:
         self._subscribers = subscribers
         self.backlog = Backlog()
         self._applied_topics: dict[str, TopicRecord] = {}
-        self._ids_on_disk: set[int] | None = None  # partitions that may have data on disk
+        self._ids_on_disk: set[int] | None = None  # the partitions with data at the start
+        self._dropped_id_max = -1  # a dropped replica may have left records; new ids are higher
         self.fetch_sessions = leader_side(self)
         self.fetchers = follower_side(self)
 
@@ -319,6 +320,8 @@ class Node:
                 f"broker {leader} led {topic}[{partition}] when it last heard from the controller;"
                 " its lease has expired"
             )
+        elif (own := self.registration) and (other := self.state.brokers.get(leader)):
+            detail = "; ".join([detail, *own.address_conflicts([other])])
         return ErrorCode.NOT_LEADER, detail
 
     # --- metadata changes ----------------------------------------------------------------------
@@ -454,8 +457,8 @@ class Node:
         if self._ids_on_disk is None:
             self._ids_on_disk = stored_partitions(self.store)
             self.loop.call_soon(self.store.marks.release)  # the partitions are open by then
-        if record.partition_id in self._ids_on_disk:  # recovery takes ten times as long as the rest
-            stored.recover()
+        if record.partition_id in self._ids_on_disk or record.partition_id <= self._dropped_id_max:
+            stored.recover()  # takes ten times as long as the rest
         replica = Replica(topic.name, number, stored, record)
         self.replicas[record.partition_id] = replica
         self.logs[topic.name, number] = log
@@ -555,8 +558,7 @@ class Node:
                 self.fetchers.follow(replica)
         self.fetch_sessions.remove_partitions(local_ids)
         self._on_dropped(local_ids)
-        if self._ids_on_disk is not None:
-            self._ids_on_disk.update(local_ids)  # recover any remaining records if they return
+        self._dropped_id_max = max([self._dropped_id_max, *local_ids])
         if local_ids and self.is_caught_up:
             self._remove_records(local_ids)
         while len(closed) > SLICE_PARTITIONS:
