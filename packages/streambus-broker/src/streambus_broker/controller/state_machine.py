@@ -71,7 +71,7 @@ def _bootstrap_cluster(state: ClusterState, command: c.FormCluster) -> MetadataD
 def _reassign(state: ClusterState, command: c.Reassign) -> MetadataDelta:
     changed: dict[str, dict[int, PartitionRecord]] = {}
     electable, hosts = state.electable(), state.failure_domains().hosts
-    growing = {name for name, topic in state.topics.items() if topic.grows}
+    assigned: set[str] = set()
     for name, number, target in command.moves:
         record = changed.get(name, {}).get(number) or state.partition(name, number)
         overrides = state.replication_settings(state.topics[name])
@@ -82,10 +82,10 @@ def _reassign(state: ClusterState, command: c.Reassign) -> MetadataDelta:
             moved = reassignment.begin(record, target, electable, overrides)
         changed.setdefault(name, {})[number] = moved
         # A move between the processes of one host is no choice of a replication factor.
-        if not moved.adding or [hosts[e] for e in moved.adding] != [
-            hosts[e] for e in moved.removing
-        ]:
-            growing.discard(name)
+        gaining, losing = ([hosts[e] for e in ids] for ids in (moved.adding, moved.removing))
+        if not gaining or gaining != losing:
+            assigned.add(name)
+    growing = {name for name in changed.keys() - assigned if state.topics[name].grows}
     return MetadataDelta(
         tuple(
             with_partitions(replace(state.topics[name], grows=name in growing), records)

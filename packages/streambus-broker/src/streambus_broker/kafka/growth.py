@@ -26,8 +26,7 @@ async def disconnect_on_growth(node: Node) -> None:
     """
     was_small = False
     while True:
-        brokers = node.state.brokers.values()
-        if len({each.host_id or each.broker_id for each in brokers}) < _HOSTS_MIN:
+        if node.state.host_count(node.state.brokers) < _HOSTS_MIN:
             was_small |= (
                 node.registration is not None
             )  # before that, the metadata may be incomplete
