@@ -1,15 +1,18 @@
 """A change whose client has reported a timeout does not start when the cluster recovers."""
 
 import asyncio
+import http.client
+import json
 import os
 import signal
 import subprocess
 import sys
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from pathlib import Path
 
 import pytest
 
+from streambus_broker.demo.server import ServerProcess
 from streambus_broker.testing import SimulatedCluster
 from streambus_client import Admin, AsyncAdmin, TopicPartition
 from streambus_client.errors import ClientError
@@ -20,6 +23,7 @@ from streambus_protocol import (
     GroupOffset,
     coordination_partition,
 )
+from streambus_protocol.kafka.messages import offset_commit
 from streambus_protocol.kafka.messages.delete_groups import DeleteGroupsRequest
 from tests.broker.raw import RawClient
 from tests.support.kafka_client import KafkaClient
@@ -137,3 +141,73 @@ def test_a_stopped_process_drops_the_changes_of_clients_that_have_left(tmp_path)
         admin.create_topic("later")
         assert admin.describe_group("g").partitions[0].offset == 0
         assert not witness.fetch("t", 0).error
+
+
+def kafka_reset(offset):
+    rows = (offset_commit.OffsetCommitRequestPartition(0, offset),)
+    topics = (offset_commit.OffsetCommitRequestTopic("t", partitions=rows),)
+    return offset_commit.OffsetCommitRequest("kafka", topics=topics)
+
+
+def post(browser, path, body):
+    kind = "json" if body.startswith("{") else "x-www-form-urlencoded"
+    headers = {"Cookie": "streambus_console=s", "Content-Type": f"application/{kind}"}
+    browser.request("POST", path, body, headers)
+
+
+def test_http_changes_and_kafka_resets_start_only_for_clients_that_wait(tmp_path):
+    address, web = (f"127.0.0.1:{port}" for port in free_ports(2))
+    flags = [f"--http={web}", "--console-writes"]
+    posts = [
+        ("/console/change", "secret=s&sure=1&do=create-topic&name=new"),
+        ("/console/change", "secret=s&sure=1&do=delete-group&name=g&typed=g"),
+        ("/subjects/s/versions", json.dumps({"schema": '"int"'})),
+    ]
+    with ExitStack() as stack:
+        broker = ServerProcess(str(tmp_path), address, flags)
+        stack.callback(broker.resume_and_stop)
+        broker.start()
+        admin = stack.enter_context(Admin(address, request_timeout_ms=60_000))
+        admin.create_topic("t", partitions=1)
+        for group in ("g", "kafka"):
+            admin.reset_group(group, {TopicPartition("t", 0): 0})
+        witness, *browsers = (
+            stack.enter_context(closing(http.client.HTTPConnection(web, timeout=60)))
+            for _ in range(len(posts) + 1)
+        )
+
+        def get(browser, path):
+            browser.request("GET", path)
+            return browser.getresponse().read()
+
+        def effects(barrier):
+            post(witness, f"/subjects/{barrier}/versions", json.dumps({"schema": '"long"'}))
+            witness.getresponse().read()
+            admin.create_topic(barrier)
+            return [
+                "new" in [each.name for each in admin.list_topics()],
+                "g" not in [each.name for each in admin.list_groups()],
+                "s" in json.loads(get(witness, "/subjects")),
+                admin.describe_group("kafka").partitions[0].offset,
+            ]
+
+        for browser in browsers:
+            get(browser, "/console/")
+        with KafkaClient(address) as kafka:
+            kafka.fetch("t")
+            broker.pause()
+            os.waitpid(broker.pid, os.WUNTRACED)
+            kafka.send(kafka_reset(1), 8)
+        for browser, request in zip(browsers, posts, strict=True):
+            post(browser, *request)
+            browser.close()
+        broker.resume()
+        assert effects("first") == [False, False, False, 0]
+        for request in posts:
+            post(witness, *request)
+            witness.getresponse().read()
+        with KafkaClient(address) as kafka:
+            for offset in range(20):  # pipelined commits keep their order
+                kafka.send(kafka_reset(offset), 8)
+            assert not any(kafka.receive().topics[0].partitions[0].error_code for _ in range(20))
+        assert effects("second") == [True, True, True, 19]

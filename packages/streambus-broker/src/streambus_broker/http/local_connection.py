@@ -7,6 +7,7 @@ every stage of `requests.pipeline`, so the same permissions, quotas and audit lo
 from __future__ import annotations
 
 import asyncio
+from contextlib import AbstractContextManager, nullcontext
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from streambus_broker.errors import RefusedError
@@ -130,6 +131,10 @@ class LocalConnection(Connection):
 
     def pause_for(self, pause_ms: int) -> None:
         """Do nothing: for local requests, `request` applies the throttle delay."""
+
+    def guard_change(self) -> AbstractContextManager[None]:
+        """Keep the HTTP request's guard, which covers all its local requests."""
+        return nullcontext()
 
     def hold_requests(self) -> None:
         """Do nothing: local requests do not block each other."""

@@ -19,6 +19,7 @@ from streambus_broker.errors import RefusedError
 from streambus_broker.http.cross_site import is_cross_site
 from streambus_broker.http.local_connection import LocalConnection
 from streambus_broker.http.memory import memory_of
+from streambus_broker.network.abandonment import PendingChange
 from streambus_broker.requests.meters import BYTES_IN, BYTES_OUT, CHANGES
 from streambus_broker.schemas.rest import ROOTS, RawText, RestRequest, handle_request
 
@@ -111,7 +112,8 @@ class SchemaRegistryMiddleware:
             address,
             partial(charge_quota, CHANGES, 1),
         )
-        status, document = await handle_request(self._broker.schemas, request)
+        with PendingChange(scope["state"]["transport"]):
+            status, document = await handle_request(self._broker.schemas, request)
         if isinstance(document, list):
             response = StreamingResponse(
                 _stream_json_list(document, charge_quota), status, media_type=MEDIA_TYPE

@@ -6,17 +6,15 @@ import asyncio
 import os
 import sys
 from concurrent.futures import ThreadPoolExecutor
-from contextvars import ContextVar
 from functools import cache
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
-from streambus_broker.errors import RefusedError
 from streambus_broker.network.connection import error_frame, response_frame
 from streambus_broker.network.memory import SMALL_BYTES
-from streambus_protocol import ErrorCode, encode_message, encode_message_parts
+from streambus_protocol import encode_message, encode_message_parts
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Coroutine, Sequence
+    from collections.abc import Callable, Coroutine, Sequence
 
     from streambus_broker.network.connection import Connection
     from streambus_broker.network.steps import Steps
@@ -273,53 +271,6 @@ class Call:
     def encode_error(self, code: int, detail: str) -> bytes:
         """Build an error response for the whole request."""
         return error_frame(self.api, self.version, self.correlation_id, code, detail)
-
-
-class PendingChange:
-    """A context in which a handler prepares a client's administrative change.
-
-    A client closes its connection when a request times out, and reports a failure. The change must
-    not start after that. Once its first step is taken, the others follow in any case, so
-    that no change stays half done.
-
-    Attributes:
-        connection: The client's connection; None once the change has started or the handler ended.
-    """
-
-    __slots__ = ("connection",)
-
-    def __init__(self, connection: Connection) -> None:
-        self.connection: Connection | None = connection
-
-    def __enter__(self) -> None:
-        PENDING_CHANGE.set(self)
-
-    def __exit__(self, *_: object) -> None:
-        self.connection = None  # tasks that the handler started keep the context
-
-
-PENDING_CHANGE: ContextVar[PendingChange | None] = ContextVar("pending_change", default=None)
-
-
-async def start_change(confirm: Callable[[], Awaitable[None]] | None = None) -> None:
-    """Let the `PendingChange` of this task start, if there is one.
-
-    Args:
-        confirm: Waits until the brokers respond that the change needs.
-
-    Raises:
-        RefusedError: The client has disconnected, or ``confirm`` raised this error.
-    """
-    if (change := PENDING_CHANGE.get()) is None or (connection := change.connection) is None:
-        return
-    if confirm is not None:
-        await confirm()
-    for _ in range(2):  # after a stall, only the next poll finds the EOF behind the request
-        await asyncio.sleep(0)
-    if connection.transport.is_closing() and change.connection is connection:
-        detail = "the client has disconnected; nothing was changed"
-        raise RefusedError(ErrorCode.REQUEST_TIMED_OUT, detail)
-    change.connection = None
 
 
 def encode_generic(message: Any, call: Call) -> bytes:

@@ -26,6 +26,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, cast
 from streambus_broker.clocks import perf_counter_ns
 from streambus_broker.config.listeners import DEFAULT
 from streambus_broker.errors import RefusedError
+from streambus_broker.network.abandonment import PendingChange
 from streambus_broker.network.detection import is_kafka
 from streambus_broker.network.memory import SMALL_BYTES, Account
 from streambus_broker.network.send_queue import SendQueue
@@ -45,6 +46,7 @@ from streambus_protocol import (
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping, Set
+    from contextlib import AbstractContextManager
 
     from streambus_broker.network.context import ServerContext
     from streambus_broker.security.principal import Principal
@@ -400,6 +402,10 @@ class Connection(asyncio.Protocol):
     def is_write_paused(self) -> bool:
         """Whether the client has stopped reading its responses."""
         return self._write_paused
+
+    def guard_change(self) -> AbstractContextManager[None]:
+        """A context whose change starts only while this client is connected."""
+        return PendingChange(self.transport)
 
     def hold_requests(self) -> None:
         """Pause reading and serving until a matching call of `release_requests`."""

@@ -51,8 +51,8 @@ class DrainTransport(asyncio.Transport):
         self._is_closing = False
 
     def get_extra_info(self, name: str, default: Any = None) -> Any:
-        """Delegate to the closed transport."""
-        return self._closed.get_extra_info(name, default)
+        """Delegate to the closed transport; ``is_draining`` tells that the client has left."""
+        return name == "is_draining" or self._closed.get_extra_info(name, default)
 
     def is_closing(self) -> bool:
         """Whether the connection serves nothing further."""

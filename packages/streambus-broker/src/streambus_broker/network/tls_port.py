@@ -8,11 +8,11 @@ and only then encrypted.
 from __future__ import annotations
 
 import asyncio
-import select
 import socket
 from functools import partial
 from typing import TYPE_CHECKING
 
+from streambus_broker.network.abandonment import is_disconnected
 from streambus_broker.network.admission import IncomingConnection
 from streambus_broker.security.alerts import PROBLEMS
 
@@ -166,7 +166,7 @@ class TlsPort:
     async def _start_tls(self, accepted: socket.socket, arrival: IncomingConnection) -> None:
         accepted.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         async with self._handshakes.place():
-            if _is_disconnected(accepted):  # an overloaded broker must not waste handshakes
+            if is_disconnected(accepted):  # an overloaded broker must not waste handshakes
                 raise ConnectionResetError
             await self._loop.connect_accepted_socket(
                 lambda: self.protocol(arrival),
@@ -185,15 +185,6 @@ class TlsPort:
         finally:
             self._loop.remove_reader(accepted)
         return accepted.recv(1, socket.MSG_PEEK)
-
-
-def _is_disconnected(accepted: socket.socket) -> bool:
-    """Whether the client has closed its end, even if unread bytes remain; Linux only."""
-    if not hasattr(select, "POLLRDHUP"):
-        return False
-    poll = select.poll()
-    poll.register(accepted, select.POLLRDHUP)
-    return bool(poll.poll(0))
 
 
 def _resolve(future: asyncio.Future[None]) -> None:

@@ -32,7 +32,7 @@ from streambus_broker.controller.setting_changes import check_level
 from streambus_broker.controller.state import ClusterState
 from streambus_broker.controller.validation import check_changes, check_command
 from streambus_broker.errors import RefusedError, UncertainError
-from streambus_broker.network.calls import start_change
+from streambus_broker.network.abandonment import start_change
 from streambus_broker.network.peers import PeerError
 from streambus_broker.quorum.identity import store_cluster_id, stored_cluster_id
 from streambus_broker.quorum.raft_log import TreeLogStorage

@@ -20,7 +20,8 @@ from streambus_broker.controller.settings import (
     parse_level,
 )
 from streambus_broker.errors import RefusedError, UncertainError
-from streambus_broker.network.calls import run_in_thread, start_change
+from streambus_broker.network.abandonment import start_change
+from streambus_broker.network.calls import run_in_thread
 from streambus_broker.network.peers import NotConnectedError, PeerError
 from streambus_broker.partitions.catch_up import is_catching_up, progress_of
 from streambus_broker.partitions.digest import DIGEST_RANGE_BYTES, compute_digest

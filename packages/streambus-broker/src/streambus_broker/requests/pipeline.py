@@ -25,14 +25,13 @@ from typing import TYPE_CHECKING, Any
 from streambus_broker.clocks import perf_counter
 from streambus_broker.controller.quotas import HANDLER
 from streambus_broker.errors import RefusedError, UncertainError
+from streambus_broker.network.abandonment import start_change
 from streambus_broker.network.calls import (
     Call,
     DeferredResponse,
-    PendingChange,
     TimeSlice,
     encode_generic,
     encode_incrementally,
-    start_change,
 )
 from streambus_broker.network.connection import ApiStats, Route
 from streambus_broker.requests.meters import BYTES_IN, CHANGES, MUTATING_APIS, MUTATIONS
@@ -506,7 +505,7 @@ class Pipeline:
     ) -> None:
         try:
             meter, row = call.meter, self._by_api.get(call.api)
-            with PendingChange(call.connection) if row and row.changes else nullcontext():
+            with call.connection.guard_change() if row and row.changes else nullcontext():
                 response = await (coroutine if meter is None else self._metered(meter, coroutine))
             await encode_incrementally(
                 response, call, TimeSlice(self._server, self._server.steady_s)

@@ -20,6 +20,7 @@ from streambus_broker.http.console.page_request import NotFoundError
 from streambus_broker.http.cross_site import host_of, is_ip_or_localhost
 from streambus_broker.http.memory import memory_of
 from streambus_broker.http.view import allows_anonymous
+from streambus_broker.network.abandonment import PendingChange, check_connected
 from streambus_broker.network.calls import run_in_thread
 from streambus_broker.network.peers import PeerError
 from streambus_protocol import ErrorCode, ProtocolError
@@ -95,7 +96,9 @@ async def _run_action(page: PageRequest, action: Action, given: Mapping[str, str
         if field.choices and given[field.name] not in dict(field.choices):
             detail = f"{given[field.name]!r:.60} is not a valid {field.label.lower()}"
             raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
-    outcome = await action.act(page, given, is_confirmed)
+    check_connected(transport := page.request.state.transport)  # writing records has no later check
+    with PendingChange(transport):
+        outcome = await action.act(page, given, is_confirmed)
     if is_confirmed:  # also on a broker without certificates, which keeps no audit log
         page.broker.logger("http").info("console", outcome.says, address=page.connection.address)
     return outcome

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Self, TypeAlias, TypeVar
 
 from streambus_broker.errors import RefusedError
 from streambus_broker.http.peer_pool import PeerPool
+from streambus_broker.network.abandonment import pending_change
 from streambus_broker.network.peers import PeerError
 from streambus_broker.schemas.permissions import Permissions
 from streambus_protocol import (
@@ -141,6 +142,8 @@ class PartitionReader:
             RefusedError: The caller may not do this.
             PeerError: The broker is unreachable, or rejected the request.
         """
+        if pending_change():  # wait for a stalled broker before the change counts as started
+            await self._peers.get(broker_id)
         return await self._connection.delegate(
             request, partial(self.request_as_broker, broker_id, request, response)
         )

@@ -18,6 +18,7 @@ from streambus_broker.kafka.group.consumer_requests import EPOCH_MAX
 from streambus_broker.kafka.group.service import KafkaGroup, group_code, is_server_assigned
 from streambus_broker.kafka.large_responses import LARGE_REQUEST_BYTES, SlicedTranslation
 from streambus_broker.kafka.topic_ids import NO_ID, names_by_id
+from streambus_broker.network.abandonment import start_change
 from streambus_broker.network.calls import DeferredResponse, TimeSlice
 from streambus_broker.network.steps import Steps, collect_in_steps, run_optimistically
 from streambus_broker.requests.authorizer import Operation
@@ -140,35 +141,54 @@ class OffsetCommit(DirectHandler):
         """Store the offsets; respond when they are committed."""
         request = self.request
         group = self.groups.get_any_group(request.group_id)
-        if call.size_bytes >= LARGE_REQUEST_BYTES:
-            self.pipeline.respond_async(call, self._serve_large(call, group.coordinator))
+        if call.size_bytes >= LARGE_REQUEST_BYTES or self._may_be_reset:
+            self.pipeline.respond_async(call, self._serve_async(call, group.coordinator))
             call.connection.hold_requests()
             return None
-        codes, updates = self._validate_offsets(call, group)
-        if problem := self._problem(group):
-            return self._response(self._refused(codes, problem))
-        if updates:
-            group.coordinator.store_offsets(group.name, updates, self._retention_ms)
+        codes, is_accepted = self._store(call, group)
+        if not is_accepted:
+            return self._response(codes)
         group.coordinator.when_committed(partial(self._notify, DeferredResponse(call), codes))
         return None
 
-    async def _serve_large(self, call: Any, coordinator: Coordinator) -> Any:
-        """Commit many offsets, yielding to the event loop periodically.
+    def _store(self, call: Any, group: KafkaGroup) -> tuple[list[int], bool]:
+        """Store a few offsets; return each partition's code, and whether the sender may commit."""
+        codes, updates = self._validate_offsets(call, group)
+        if problem := self._problem(group):
+            return self._refused(codes, problem), False
+        if updates:
+            group.coordinator.store_offsets(group.name, updates, self._retention_ms)
+        return codes, True
+
+    @property
+    def _may_be_reset(self) -> bool:
+        """Kafka's tools reset a group's offsets with the commit of a standalone consumer."""
+        return bool(self.request.generation_id_or_member_epoch < 0)
+
+    async def _serve_async(self, call: Any, coordinator: Coordinator) -> Any:
+        """Commit many offsets in time slices, or reset offsets while the client still waits.
 
         The connection's later requests wait until the offsets are written.
         """
         turn = TimeSlice(self.node.server, self.node.steady_s)
         try:
-            await turn.wait()  # decoding has used up the first time slice
-            steps = self._store_large(call, coordinator)
-            codes = await turn.run(steps)
+            if self._may_be_reset:
+                with call.connection.guard_change():
+                    await start_change(self.pipeline.confirm_majority)
+            if is_large := call.size_bytes >= LARGE_REQUEST_BYTES:
+                await turn.wait()  # decoding has used up the first time slice
+                codes = await turn.run(self._store_large(call, coordinator))
+            else:
+                group = self.groups.get_any_group(self.request.group_id)  # it may have moved
+                coordinator, (codes, _) = group.coordinator, self._store(call, group)
         finally:
             self.node.loop.call_soon(call.connection.release_requests)
         try:
             await coordinator.committed()
         except RefusedError:
             return self.error_response(KafkaErrorCode.COORDINATOR_NOT_AVAILABLE)
-        await turn.yield_if_expired()
+        if is_large:
+            await turn.yield_if_expired()
         return self._response(codes)
 
     def _store_large(self, call: Any, coordinator: Coordinator) -> Steps[Iterable[int]]:

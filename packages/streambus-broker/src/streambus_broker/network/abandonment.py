@@ -1,0 +1,90 @@
+"""Keeps an administrative change from starting after its client has given up.
+
+A client closes its connection when a request times out, and reports a failure. The change must not
+start after that. Once its first step is taken, the others follow in any case, so that no change
+stays half done.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import select
+from contextvars import ContextVar
+from typing import TYPE_CHECKING
+
+from streambus_broker.errors import RefusedError
+from streambus_protocol import ErrorCode
+
+if TYPE_CHECKING:
+    import socket
+    from collections.abc import Awaitable, Callable
+
+
+class PendingChange:
+    """A context in which a handler prepares a change, until it calls `start_change`.
+
+    Attributes:
+        transport: The client's transport; None once the change has started or the handler ended.
+    """
+
+    __slots__ = ("transport",)
+
+    def __init__(self, transport: asyncio.BaseTransport) -> None:
+        self.transport: asyncio.BaseTransport | None = transport
+
+    def __enter__(self) -> None:
+        _PENDING.set(self)
+
+    def __exit__(self, *_: object) -> None:
+        self.transport = None  # tasks that the handler started keep the context
+
+
+_PENDING: ContextVar[PendingChange | None] = ContextVar("pending_change", default=None)
+
+
+def pending_change() -> PendingChange | None:
+    """The change that this task prepares, unless it has started."""
+    change = _PENDING.get()
+    return None if change is None or change.transport is None else change
+
+
+async def start_change(confirm: Callable[[], Awaitable[None]] | None = None) -> None:
+    """Let the `PendingChange` of this task start, if there is one.
+
+    Args:
+        confirm: Waits until the brokers respond that the change needs.
+
+    Raises:
+        RefusedError: The client has disconnected, or ``confirm`` raised this error.
+    """
+    if (change := pending_change()) is None:
+        return
+    if confirm is not None:
+        await confirm()
+    for _ in range(2):  # after a stall, only the next poll finds the EOF behind the request
+        await asyncio.sleep(0)
+    if change.transport is not None:
+        check_connected(change.transport)
+    change.transport = None
+
+
+def check_connected(transport: asyncio.BaseTransport) -> None:
+    """Raise `RefusedError` if the client has left, even if a paused transport has not read that."""
+    if (
+        transport.is_closing()
+        or transport.get_extra_info("is_draining")
+        or is_disconnected(transport.get_extra_info("socket"))
+    ):
+        detail = "the client has disconnected; nothing was changed"
+        raise RefusedError(ErrorCode.REQUEST_TIMED_OUT, detail)
+
+
+def is_disconnected(accepted: socket.socket) -> bool:
+    """Whether the client has closed its end, even if unread bytes remain; Linux only."""
+    if not (hasattr(select, "POLLRDHUP") and hasattr(accepted, "fileno")):  # or it is simulated
+        return False
+    if accepted.fileno() < 0:
+        return True
+    poll = select.poll()
+    poll.register(accepted, select.POLLRDHUP)
+    return bool(poll.poll(0))
