@@ -59,7 +59,7 @@ def _rows(readings: list[Reading]) -> list[Row]:
     return [
         *rows,
         Row("peak memory of any process", last.peak_mb, "MB", target=at_most(_MEMORY_MB_MAX)),
-        Row("load average", loads.median, "", note=f"at most {loads.high:.1f}", sample=loads),
+        Row("load average", loads.median, "tasks", note=f"at most {loads.high:.1f}", sample=loads),
         Row("duration", last.elapsed_s / 60, "minutes", note=_totals(last)),
     ]
 

@@ -174,8 +174,8 @@ def _read_kafka(run: Run, until_s: float) -> None:
 
 
 FLOWS = (  # the frequencies differ, so that the flows do not send in step
-    Flow("native", 25.1, 40, _write_native, _read_native),
-    Flow("confluent-kafka", 24.7, 40, _write_kafka, _read_kafka),
+    Flow("native", 20.1, 50, _write_native, _read_native),
+    Flow("confluent-kafka", 19.7, 50, _write_kafka, _read_kafka),
     Flow("compacted", 5.3, 20, _write_native, _read_native),
     Flow("queue", 4.9, 5, _write_native, _read_queue),
     Flow("transactions", 4.1, 10, _write_transactions, _read_native),
