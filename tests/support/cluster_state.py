@@ -32,7 +32,7 @@ def apply(state: ClusterState, command: Command) -> MetadataDelta:
 
 
 def register(broker: int, storage: bytes = b"", rack: str | None = None) -> c.RegisterBroker:
-    return c.RegisterBroker(broker, b"i", storage or b"s%d" % broker, "host", 9000, rack)
+    return c.RegisterBroker(broker, b"i", storage or b"s%d" % broker, f"host{broker}", 9000, rack)
 
 
 def topic_of(name: str = "t", partitions: int = 1, factor: int = 3) -> CreateTopic:
