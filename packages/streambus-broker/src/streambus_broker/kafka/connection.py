@@ -250,6 +250,7 @@ class KafkaConnection(Connection):
         "_pipeline",
         "_propose",
         "_response_queue",
+        "commit_checked_s",
         "origin",
         "sends_without_acks",
         "uses_raw_sasl",
@@ -276,6 +277,7 @@ class KafkaConnection(Connection):
         self._at_in_flight_limit = False
         self._decoding: asyncio.Task[Any] | None = None  # of the first request in the backlog
         self._mechanism = ""  # selected by SaslHandshake
+        self.commit_checked_s = float("-inf")  # when a possible offset reset last passed its guard
         self.origin = Origin()
         self.sends_without_acks = False
         self.uses_raw_sasl = False  # SASL tokens are exchanged without Kafka headers

@@ -59,6 +59,8 @@ _TOPIC_ERRORS = frozenset(
     }
 )
 _MEMBER_EPOCH_VERSION = 9
+_CHECK_VALID_S = 0.05
+"""How long a connection's commits share one check, so that pipelined commits stay fast."""
 _OFFSET_MIN = -(2**31)
 """The lowest offset that can be committed; KafkaJS commits -2 to mean "earliest".
 
@@ -141,7 +143,7 @@ class OffsetCommit(DirectHandler):
         """Store the offsets; respond when they are committed."""
         request = self.request
         group = self.groups.get_any_group(request.group_id)
-        if call.size_bytes >= LARGE_REQUEST_BYTES or self._may_be_reset:
+        if call.size_bytes >= LARGE_REQUEST_BYTES or self._needs_guard(call):
             self.pipeline.respond_async(call, self._serve_async(call, group.coordinator))
             call.connection.hold_requests()
             return None
@@ -160,10 +162,12 @@ class OffsetCommit(DirectHandler):
             group.coordinator.store_offsets(group.name, updates, self._retention_ms)
         return codes, True
 
-    @property
-    def _may_be_reset(self) -> bool:
-        """Kafka's tools reset a group's offsets with the commit of a standalone consumer."""
-        return bool(self.request.generation_id_or_member_epoch < 0)
+    def _needs_guard(self, call: Any) -> bool:
+        """Whether this may be an abandoned reset: Kafka's tools commit as a standalone consumer."""
+        return bool(
+            self.request.generation_id_or_member_epoch < 0
+            and self.node.steady_s() - call.connection.commit_checked_s >= _CHECK_VALID_S
+        )
 
     async def _serve_async(self, call: Any, coordinator: Coordinator) -> Any:
         """Commit many offsets in time slices, or reset offsets while the client still waits.
@@ -172,9 +176,10 @@ class OffsetCommit(DirectHandler):
         """
         turn = TimeSlice(self.node.server, self.node.steady_s)
         try:
-            if self._may_be_reset:
+            if self._needs_guard(call):
                 with call.connection.guard_change():
                     await start_change(self.pipeline.confirm_majority)
+                call.connection.commit_checked_s = self.node.steady_s()
             if is_large := call.size_bytes >= LARGE_REQUEST_BYTES:
                 await turn.wait()  # decoding has used up the first time slice
                 codes = await turn.run(self._store_large(call, coordinator))
