@@ -183,6 +183,7 @@ class Compactor:
             store.options.compaction_bytes_per_second,
             lambda: store.closing or store.failure is not None,
             store.is_write_stopped,
+            store.rest_rule(lead=8),  # up to four merges read and write an entry
         )
 
     def _merge(self, plan: Merge, tables: Tables) -> None:

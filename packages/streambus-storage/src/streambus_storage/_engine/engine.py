@@ -195,6 +195,8 @@ def release_files(store: Store, lock: FileLock | None) -> None:
         store.manifest.close()
     store.delete_obsolete_files()
     if lock is not None:
+        if store.reclaimer is not None:
+            store.reclaimer.stop()
         lock.release()
     store.scheduler.notify()
 

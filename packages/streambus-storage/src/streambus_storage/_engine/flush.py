@@ -270,8 +270,14 @@ class Flusher:
 
     def _pacer(self) -> Pacer:
         store = self._store
-        slice_seconds = store.options.slice_seconds
-        return Pacer(store.scheduler, slice_seconds, None, lambda: store.closing, self._is_urgent)
+        return Pacer(
+            store.scheduler,
+            store.options.slice_seconds,
+            None,
+            lambda: store.closing,
+            self._is_urgent,
+            store.rest_rule(lead=4),  # costs at most a quarter of a memtable in memory
+        )
 
     def _is_urgent(self) -> bool:
         """Whether the flush must not pause, because writers wait or memtables pile up."""

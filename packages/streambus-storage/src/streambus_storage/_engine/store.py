@@ -35,9 +35,10 @@ from streambus_storage._compaction.write_stall import (
 from streambus_storage._engine.conflicts import ConflictTracker
 from streambus_storage._env.deferred_free import DeferredFree
 from streambus_storage._env.filenames import CURRENT, manifest_path, segment_path, table_path
-from streambus_storage._env.filesystem import RealAppendFile
+from streambus_storage._env.filesystem import RealAppendFile, RealFileSystem
 from streambus_storage._env.open_files import OpenFiles
 from streambus_storage._env.os_errors import to_storage_error
+from streambus_storage._env.reclaimer import Reclaimer
 from streambus_storage._env.scheduler import ThreadScheduler
 from streambus_storage._manifest.format import ManifestEdit, Segment
 from streambus_storage._memtable.memtable import MemTable
@@ -80,6 +81,9 @@ INTERRUPTED_WRITE = StorageError(
 
 CLOSE_FLUSH_DIVISOR = 8
 """Closing flushes the tree if unflushed data is at least `memtable_bytes` / this value."""
+
+RECENT_SYNC_SECONDS = 1.0
+"""Background work gives way to syncs for this long after the last one."""
 
 
 @dataclass(slots=True, eq=False, repr=False)
@@ -194,6 +198,8 @@ class Store:
             self._append_sync_marker,
             self.fail,
         )
+        is_real = type(self.file_system) is RealFileSystem and options.scheduler is None
+        self.reclaimer = Reclaimer(self.scheduler, self.favors_syncs) if is_real else None
 
     def make_table(self, meta: TableMeta) -> Table:
         """Return a table of this tree; its file is opened when it is first read."""
@@ -234,6 +240,8 @@ class Store:
         The child also stops deleting files, which belong to the parent.
         """
         self.is_child = True
+        if self.reclaimer is not None:
+            self.reclaimer.close_files()
         self._reset_locks()
 
     def reset_after_fork(self) -> None:  # pragma: no cover - in a forked child: not measured
@@ -382,6 +390,25 @@ class Store:
     def is_write_stopped(self) -> bool:
         """Report whether writes are stopped until flush or compaction catches up."""
         return self.write_limit.pressure is Pressure.STOP
+
+    def favors_syncs(self) -> bool:
+        """Whether background work should give way to the syncs of `LSMTree.on_durable`."""
+        return (
+            self.is_tiered
+            and not self.needs_slow_path
+            and self.background_error is None
+            and self.scheduler.now() - self.commit.requested_at < RECENT_SYNC_SECONDS
+        )
+
+    def rest_rule(self, lead: int) -> Callable[[int], bool]:
+        """Let a job that starts now rest while it is ``lead`` times as fast as the writers."""
+        # A job processes no bytes while it prepares, so it gets a head start.
+        start = self._logged_bytes() + self.options.memtable_bytes // 32
+        return lambda done: self.favors_syncs() and done >= lead * (self._logged_bytes() - start)
+
+    def _logged_bytes(self) -> int:
+        segment = self.segment
+        return self.counters.log_bytes + (segment.file.size if segment else 0)
 
     def is_overfull(self) -> bool:
         """See `write_stall.is_overfull`."""
@@ -598,8 +625,7 @@ class Store:
         if flushed is not None:
             self.commit.advance(flushed.last_sequence, lambda: self._close_segments(retired))
             if flushed.segment not in value_logs:
-                with contextlib.suppress(OSError):  # the next open removes it
-                    self.file_system.unlink(segment_path(self.directory, flushed.segment))
+                self._delete(segment_path(self.directory, flushed.segment))
         self.refresh_write_stall()
 
     def _close_segments(self, writers: list[SegmentWriter]) -> None:
@@ -616,5 +642,8 @@ class Store:
                 path = self._obsolete_files.popleft()
             except IndexError:
                 return
-            with contextlib.suppress(OSError):  # the next open removes it
-                self.file_system.unlink(path)
+            self._delete(path)
+
+    def _delete(self, path: str) -> None:
+        with contextlib.suppress(OSError):  # the next open removes it
+            (self.reclaimer or self.file_system).unlink(path)

@@ -3,6 +3,9 @@
 Python threads share one interpreter lock, and a thread that wants it waits for up to the switch
 interval (5 ms). Background work therefore releases the lock voluntarily: after each time slice it
 sleeps just long enough for a waiting thread to acquire the lock.
+
+That still leaves little of the lock and the disk to WAL syncs. So a job that is ahead of the
+writers *rests*: it sleeps several times as long as it has worked.
 """
 
 from __future__ import annotations
@@ -16,6 +19,16 @@ if TYPE_CHECKING:
 
 YIELD_SECONDS = 0.000_1
 """The sleep between slices, which must exceed a thread's wake-up latency (about 50 µs)."""
+
+REST_RATIO = 6
+"""A rest lasts this many times as long as the work before it."""
+
+REST_SECONDS_MAX = 0.02
+
+
+def rest_seconds(worked_seconds: float) -> float:
+    """Return the length of the rest after a slice of work."""
+    return min(REST_RATIO * worked_seconds, REST_SECONDS_MAX)
 
 
 class Cancelled(Exception):  # noqa: N818 - not an error: the tree is closing
@@ -36,6 +49,7 @@ class Pacer:
         bytes_per_second: int | None,
         cancelled: Callable[[], bool],
         urgent: Callable[[], bool],
+        may_rest: Callable[[int], bool] = lambda _: False,
     ) -> None:
         """Create a pacer and start its first time slice.
 
@@ -45,12 +59,15 @@ class Pacer:
             bytes_per_second: The rate limit, or None for no limit.
             cancelled: Returns True if the work was cancelled.
             urgent: Returns True if writers are stalled, in which case the pacer does not sleep.
+            may_rest: Given the bytes processed so far, returns True if the job should rest.
         """
         self._scheduler = scheduler
         self._slice_seconds = slice_seconds
         self._bytes_per_second = bytes_per_second
         self.cancelled = cancelled
         self._urgent = urgent
+        self._may_rest = may_rest
+        self._done_bytes = 0
         self._slice_end = scheduler.now() + slice_seconds
         self._debt_seconds = 0.0
 
@@ -62,12 +79,15 @@ class Pacer:
         """
         if self.cancelled():
             raise Cancelled
+        self._done_bytes += done_bytes
         if self._bytes_per_second is not None:
             self._debt_seconds += done_bytes / self._bytes_per_second
         if self._scheduler.now() < self._slice_end and self._debt_seconds < 0.01:
             return
         if self._urgent():
             return
-        self._scheduler.pause(max(YIELD_SECONDS, min(self._debt_seconds, 0.1)))
+        worked_seconds = self._scheduler.now() - self._slice_end + self._slice_seconds
+        rest = rest_seconds(worked_seconds) if self._may_rest(self._done_bytes) else 0.0
+        self._scheduler.pause(max(YIELD_SECONDS, rest, min(self._debt_seconds, 0.1)))
         self._debt_seconds = max(0.0, self._debt_seconds - 0.1)
         self._slice_end = self._scheduler.now() + self._slice_seconds

@@ -36,6 +36,7 @@ class GroupCommit:
     Attributes:
         durable: Everything up to this sequence number is durable.
         syncs: Number of syncs so far.
+        requested_at: When the worker last began a sync for a callback.
         failure: The error that prevents all further syncs, or None.
         closed: No sync will begin any more. Set under the sync lock.
     """
@@ -60,6 +61,7 @@ class GroupCommit:
         """
         self.durable = durable
         self.syncs = 0
+        self.requested_at = float("-inf")
         self.failure: StorageError | None = None
         self._scheduler = scheduler
         self._get_unsynced = unsynced
@@ -139,6 +141,7 @@ class GroupCommit:
             if not self._waiters:
                 return False
             target = max(self._waiters)[0]
+        self.requested_at = self._scheduler.now()
         error: StorageError | None = None
         try:
             with self._sync_lock:
