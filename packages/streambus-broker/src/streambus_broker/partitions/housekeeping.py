@@ -24,6 +24,7 @@ CHECKPOINT_S = 5.0
 _PAUSES_MAX = 1_000
 """The maximum number of sleeps in one checkpoint pass; they total at most `CHECKPOINT_S`."""
 _STALL_RETRY_S = 0.01
+_REST_RATIO, _REST_S_MIN, _REST_S_MAX = 9, 0.004, 0.1
 
 
 class Housekeeping:
@@ -45,14 +46,20 @@ class Housekeeping:
         self._changes_at_snapshot = 0
 
     async def apply_retention(self) -> None:
-        """Delete the records that are past their retention."""
+        """Delete the records that are past their retention.
+
+        A pass sleeps between logs, so that it takes a tenth of the event loop's time. The sleeps
+        total at most half of the interval between passes.
+        """
         node = self._node
         if not node.is_caught_up:
             return
         now_ms = node.retention_now_ms()
-        for log in list(node.logs.values()):
+        logs, rest_s = list(node.logs.values()), 0.0
+        for log in logs:
             if find_expired(log, now_ms) is None:
                 continue
+            began_s = node.steady_s()
             try:
                 deleted_bytes = await self._expire(log, now_ms)
             except StorageError as error:
@@ -68,7 +75,11 @@ class Housekeeping:
                     deleted_bytes=deleted_bytes,
                     log_start_offset=log.log_start_offset,
                 )
-            await asyncio.sleep(0)
+            share_s = node.config.retention_check_ms / 1000 / 2 / len(logs)
+            rest_s += min(_REST_RATIO * (node.steady_s() - began_s), share_s, _REST_S_MAX)
+            pause_s = rest_s if rest_s >= _REST_S_MIN else 0
+            rest_s -= pause_s
+            await asyncio.sleep(pause_s)
 
     async def _expire(self, log: PartitionLog, now_ms: int | None) -> int:
         """Delete a log's expired records, waiting out write stalls; return how many bytes."""
