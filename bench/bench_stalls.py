@@ -1,6 +1,7 @@
 """``hatch run bench stalls``: how long each request, page and job holds a large broker's loop.
 
 The figures are CPU time of the loop's thread, so the machine need not be quiet.
+With ``--load``, the suite instead attributes each stall of a workload, which needs a quiet machine.
 """
 
 from __future__ import annotations
@@ -11,10 +12,12 @@ import re
 import sys
 import tempfile
 from functools import partial
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from bench.report import Report, Row, at_most
-from bench.stalls import probe, requests
+from bench.stalls import load, probe, requests
+from bench.workloads.shapes import parse_shape
 from streambus_client import Admin, Producer
 
 if TYPE_CHECKING:
@@ -103,7 +106,16 @@ def main(arguments: list[str]) -> int:
     parser.add_argument("--profile", action="store_true", help="print the functions of long steps")
     parser.add_argument("--record", action="store_true", help="save the results for the README")
     parser.add_argument("--strict", action="store_true", help="exit 1 if a target is missed")
+    parser.add_argument("--load", type=parse_shape, help="a shape of the suite `workloads`")
+    parser.add_argument("--system", choices=("listener", "native"), default="listener")
+    parser.add_argument("--seconds", type=float, default=60, help="the duration of the load")
+    parser.add_argument("--log", type=Path, help="a file for the details of the load's stalls")
     options = parser.parse_args(arguments)
+    if options.load:
+        with tempfile.TemporaryDirectory(prefix="streambus-bench-") as folder:
+            log = options.log or Path(folder, "stalls.jsonl")
+            load.attribute(options.load, options.system, options.seconds, log)
+        return 0
     context = multiprocessing.get_context("spawn")
     ours, theirs = context.Pipe()
     run = _Run(ours, options)
