@@ -213,7 +213,7 @@ class AsyncHandlingClient(AsyncQueueClient, TypedReader):
                 finally:
                     lock.release()
                 if task is not None:
-                    await self._handle(run, task)
+                    await self._handle(run, task, now)
                     if IS_ASYNC:  # noqa: SIM102 - the generator removes whole statements
                         if now >= self._yield_at:
                             with lock:  # first, so that a cancellation cannot release it
@@ -232,7 +232,7 @@ class AsyncHandlingClient(AsyncQueueClient, TypedReader):
             else:
                 self._stop_run(run)
 
-    async def _handle(self, run: Run, task: QueueTask) -> None:
+    async def _handle(self, run: Run, task: QueueTask, now: float) -> None:
         """Call the handler. The caller accepts the records that have no outcome afterwards."""
         options = run.options
         CURRENT_TASK.set((self._core, task))
@@ -249,11 +249,12 @@ class AsyncHandlingClient(AsyncQueueClient, TypedReader):
             if result is not None:
                 self._core.hazards.on_result(result, Hazard.FUTURE_ACCEPTED)
             self._core.hazards.check_output()
+            run.ambiguous.success_began_at = now
             return
         if action is Action.SPLIT:
             for half in task.halves():
                 if not (run.stopping or half.has_lost_lock):
-                    await self._handle(run, half)
+                    await self._handle(run, half, self._session.clock())
                     self._finish(half, ACCEPT)
             self._finish(task, RETURN)  # the records that no half has handled
 

@@ -212,7 +212,7 @@ class HandlingClient(QueueClient, TypedReader):
                 finally:
                     lock.release()
                 if task is not None:
-                    self._handle(run, task)
+                    self._handle(run, task, now)
                 elif run.stopping:
                     return
                 else:
@@ -226,7 +226,7 @@ class HandlingClient(QueueClient, TypedReader):
             else:
                 self._stop_run(run)
 
-    def _handle(self, run: Run, task: QueueTask) -> None:
+    def _handle(self, run: Run, task: QueueTask, now: float) -> None:
         """Call the handler. The caller accepts the records that have no outcome afterwards."""
         options = run.options
         CURRENT_TASK.set((self._core, task))
@@ -243,11 +243,12 @@ class HandlingClient(QueueClient, TypedReader):
             if result is not None:
                 self._core.hazards.on_result(result, Hazard.FUTURE_ACCEPTED)
             self._core.hazards.check_output()
+            run.ambiguous.success_began_at = now
             return
         if action is Action.SPLIT:
             for half in task.halves():
                 if not (run.stopping or half.has_lost_lock):
-                    self._handle(run, half)
+                    self._handle(run, half, self._session.clock())
                     self._finish(half, ACCEPT)
             self._finish(task, RETURN)  # the records that no half has handled
 

@@ -398,7 +398,11 @@ class QueueCore:
             Action.RETRY,
             "" if delay_ms == GROUP_BACKOFF else f" in {delay_ms / 1e3:g} s",
         )
-        if (cause := cause_of(error, retry)) is not Cause.RECORD:
+        cause, wait_s = self._find_cause(task, error, run)
+        if cause is Cause.AMBIGUOUS:
+            action = Action.SPLIT if len(task.records) > 1 else Action.SET_ASIDE
+            outcome, when = postponed(wait_s * 1000), ""
+        elif cause is not Cause.RECORD:
             action = Action.WAIT if cause is Cause.OUTAGE else Action.FAIL
             outcome, when = RETURN, ""
             if action is Action.FAIL and run is not None:
@@ -411,6 +415,19 @@ class QueueCore:
         self._status.dead_letters += action is Action.GIVE_UP
         self._status.last_error = summary = f"{task}, attempt {attempt}: {reason}"
         return Verdict(action, attempt, f"failed to handle {summary}; {action.value}{when}")
+
+    def _find_cause(
+        self, task: QueueTask, error: Exception, run: Run | None
+    ) -> tuple[Cause, float]:
+        """A failure's cause, and the wait in seconds if that is ambiguous."""
+        if (cause := cause_of(error, run.options.retry if run else None)) is not Cause.AMBIGUOUS:
+            return cause, 0.0
+        if run is None or not task.deliveries[0].leader.spares_attempts:
+            return Cause.DEPLOYMENT, 0.0
+        return run.ambiguous.decide(
+            task.records, describe_error(error), self._session.clock(),
+            others_run=len(run.active) > 1,
+        )  # fmt: skip
 
     def end_worker(self, run: Run, worker: Worker) -> None:
         """Remove an overdue worker. If it was cancelled, the timeout has counted its attempt."""

@@ -12,6 +12,7 @@ from streambus_client._group.retries import ATTEMPT, Postpone
 from streambus_client._worker.limits import Ending, Reason
 from streambus_client._worker.metrics import Counts
 from streambus_client._worker.process import EXIT_S, Exit, reap_orphans, spawn
+from streambus_client.errors import ClientClosedError
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -27,8 +28,8 @@ _START_ATTEMPTS = 3
 """A replacement may fail by chance, for example if the system kills it during its imports."""
 
 
-class StartError(ImportError):
-    """A child cannot load the application. Like any ``ImportError``, it costs a job no attempt."""
+class StartError(ClientClosedError):
+    """A child cannot load the application, so the pool closes. That costs a job no attempt."""
 
 
 @dataclass(slots=True, eq=False)

@@ -14,7 +14,7 @@ import anyio
 from streambus_client._group.options import ConsumerHealth
 from streambus_client._worker.messages import LOG_FORMAT
 from streambus_client._worker.metrics import Status
-from streambus_client._worker.pool import Pool, StartError
+from streambus_client._worker.pool import Pool
 from streambus_client._worker.probes import listen
 from streambus_client.errors import ClientError
 
@@ -128,8 +128,7 @@ class _Formatter(logging.Formatter):
 
 def is_expected(error: BaseException) -> bool:
     """Whether an error comes from the application or the cluster, and not from a bug here."""
-    kinds = (ClientError, ChildProcessError, StartError)
-    return isinstance(error, kinds) or hasattr(error, "child_failure")
+    return isinstance(error, ClientError | ChildProcessError) or hasattr(error, "child_failure")
 
 
 def log_to_stderr() -> None:

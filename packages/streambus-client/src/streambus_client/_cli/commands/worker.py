@@ -18,7 +18,6 @@ from streambus_client._cli._runner import ExitCode, print_message
 from streambus_client._group.options import WORKERS_MAX
 from streambus_client._worker.limits import Limits
 from streambus_client._worker.messages import Setup
-from streambus_client._worker.pool import StartError
 from streambus_client._worker.service import Service, is_expected, log_to_stderr
 from streambus_client.errors import ClientError
 from streambus_client.inputs import options
@@ -141,8 +140,7 @@ def worker(
     except Exception as error:
         if isinstance(error, ClientError) or not is_expected(error):
             raise
-        kind = "" if isinstance(error, StartError) else f"stopped by {type(error).__name__}: "
-        print_message(f"{kind}{error}")
+        print_message(f"stopped by {type(error).__name__}: {error}")
         return ExitCode.FAILED
     return ExitCode.OK
 
