@@ -2,6 +2,7 @@
 
 import asyncio
 
+import anyio
 import pytest
 
 from streambus_client import AsyncQueueConsumer, GiveUp, TopicPartition, current_attempt
@@ -203,3 +204,31 @@ async def test_a_closing_consumer_reports_its_success_to_the_next_leader(world):
         await queue.run(handle)
     await asyncio.sleep(10)
     assert (await world.status()).totals.accepted == 1
+
+
+@pytest.mark.parametrize(
+    ("shielded_s", "cleanup_s", "expected"),
+    [(0, 2, ["shielded", "cleaned"]), (0, 10, ["shielded"]), (12, 10, ["shielded"])],
+)
+def test_a_timeout_spares_shielded_code_and_a_short_cleanup(shielded_s, cleanup_s, expected):
+    async def scenario(world):
+        await world.create(attempts_max=1)
+        await world.send(2)
+        steps = []
+
+        async def handle(record):
+            try:
+                with anyio.CancelScope(shield=True):
+                    await asyncio.sleep(shielded_s)
+                steps.append("shielded")
+                await asyncio.sleep(4)
+                steps.append("not cancelled")
+            finally:
+                await asyncio.sleep(cleanup_s)
+                steps.append("cleaned")
+
+        async with consumer(world, handler_timeout_ms=3000) as queue, queue.running(handle):
+            await asyncio.sleep(40)
+        assert sorted(steps) == sorted(expected * 2)
+
+    simulate(scenario, brokers=1)

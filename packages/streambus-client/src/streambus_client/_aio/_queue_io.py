@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
 import inspect
 import math
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any
 
@@ -18,7 +19,7 @@ from streambus_client._queue.demand import SPARE_WORKERS_MAX, Run, Worker
 from streambus_client.errors import ClientClosedError, OtherProcessError
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Coroutine
+    from collections.abc import Awaitable, Callable, Coroutine, Iterator
 
     from streambus_client._aio._tasks import Job
     from streambus_client._group.options import RunOptions
@@ -27,6 +28,7 @@ if TYPE_CHECKING:
 
 _YIELD_INTERVAL_S = 0.002
 """A program that never awaits anything else must still let the locks be renewed."""
+_CLEANUP_S = 5.0
 _WORKER: ContextVar[Worker] = ContextVar("queue_worker")
 
 
@@ -82,8 +84,7 @@ class AsyncQueueClient(AsyncClient):
 
         async def work_until_cancelled(worker: Worker) -> None:
             _WORKER.set(worker)
-            with anyio.CancelScope() as scope:
-                worker.cancel = scope.cancel
+            with _cancellable() as worker.cancel:
                 await work(run, worker)
 
         async with anyio.create_task_group() as tasks:
@@ -124,6 +125,26 @@ class AsyncQueueClient(AsyncClient):
             self._network.request_close()
             if self._serving is not None:
                 await self._serving.finished.wait()
+
+
+@contextmanager
+def _cancellable() -> Iterator[Callable[[], None]]:
+    """Yield a function that cancels the block.
+
+    A cancel scope respects anyio's shields, but cancels every further ``await`` too. Code for
+    asyncio expects one cancellation, so after that one the block is shielded for `_CLEANUP_S`.
+    """
+    is_asyncio = anyio.get_cancelled_exc_class() is asyncio.CancelledError
+    task = asyncio.current_task() if is_asyncio else None
+
+    def cancel() -> None:
+        before = task.cancelling() if task else 0
+        scope.cancel()
+        if task and task.cancelling() > before:
+            cleanup.shield, cleanup.deadline = True, anyio.current_time() + _CLEANUP_S
+
+    with anyio.CancelScope() as scope, anyio.CancelScope() as cleanup:
+        yield cancel
 
 
 def _as_async(function: Callable[..., Any], threads: int) -> Callable[..., Awaitable[object]]:
