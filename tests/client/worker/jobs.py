@@ -77,6 +77,11 @@ def handle(record):
                 note("code", os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]))
         case "flags":
             note("flags", [sys.flags.utf8_mode, sys.stdout.write_through])
+        case "tool":
+            print("running a tool that sets up the terminal, and fails")
+            note("code", subprocess.call(["sh", "-c", "stty sane <&1 2>&-; exit 7"]))
+        case "import":
+            __import__("absent")
         case "wait":
             while not Path("go").exists():
                 time.sleep(0.01)

@@ -193,6 +193,29 @@ def test_handler_gets_the_interpreter_flags_and_the_exit_codes_of_its_forks(site
     assert [each.detail for each in site.calls(6)] == [None, 7, 1, 0, None, [1, True]]
 
 
+@pytest.mark.parametrize(
+    "launcher",
+    [
+        "os.closerange(0, 3)",
+        "signal.signal(signal.SIGCHLD, signal.SIG_IGN)",
+        "ours, theirs = os.openpty(); os.set_inheritable(ours, True); os.login_tty(theirs)",
+    ],
+    ids=["closed streams", "ignored SIGCHLD", "terminal"],
+)
+def test_subprocesses_work_whatever_the_worker_inherits(site, launcher):
+    site.send("tool")
+    worker = site.start(python=python_after(launcher))
+    assert [each.detail for each in site.calls(2)] == [None, 7]
+    stop(worker)
+
+
+def test_job_that_names_a_missing_module_does_not_stop_the_worker(site):
+    site.send("import", "fine")
+    worker = site.start()
+    assert site.dead(1) == {"import": "ModuleNotFoundError: No module named 'absent'"}
+    stop(worker)
+
+
 def test_parent_reaps_the_orphans_that_it_inherits(site):
     site.send("hang")
     site.start(python=python_after("ctypes.CDLL(None).prctl(36, 1)"))  # PR_SET_CHILD_SUBREAPER

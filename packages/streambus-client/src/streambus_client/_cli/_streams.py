@@ -54,6 +54,7 @@ def replace_closed() -> None:
     for number, name in enumerate(("stdin", "stdout", "stderr")):
         if getattr(sys, name) is None:
             os.dup2(os.open(os.devnull, os.O_RDWR), number)
+            os.set_inheritable(number, True)  # `dup2` does not if both descriptors are the same
             label = "standard input" if name == "stdin" else "standard output"
             setattr(sys, name, _NullStream() if name == "stderr" else _ClosedStream(label))
 

@@ -81,6 +81,8 @@ def _set_up_signals() -> None:
         signal.signal(number, ignore)
         signal.siginterrupt(number, False)
     os.register_at_fork(after_in_child=restore)
+    for number in (signal.SIGTTIN, signal.SIGTTOU):  # a terminal would stop this background group
+        signal.signal(number, signal.SIG_IGN)
     faulthandler.enable()
     faulthandler.register(signal.SIGVTALRM, chain=True)  # see `ChildProcess.abort`
 

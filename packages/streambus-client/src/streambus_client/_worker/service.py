@@ -67,6 +67,8 @@ class Service:
             Exception: The error that ended the consumer's ``run``.
         """
         pool, self._scope = self._pool, anyio.CancelScope()
+        # If a launcher has ignored SIGCHLD, the handlers' failed subprocesses seem to succeed.
+        signal.signal(signal.SIGCHLD, signal.SIG_DFL)
         hangup = () if signal.getsignal(signal.SIGHUP) is signal.SIG_IGN else (signal.SIGHUP,)
         for number in (signal.SIGINT, signal.SIGTERM, *hangup):  # `nohup` keeps its effect
             asyncio.get_running_loop().add_signal_handler(number, self._on_signal, number)
