@@ -109,7 +109,7 @@ class _Endpoints:
             part = page.param("only")
             chosen = part if part in _FRAGMENTS.get(template, ()) else template
             kind = "search" if chosen == "topic" and page.param("q") else chosen
-            reads_records = template in ("topic", "group")
+            reads_records = template in ("topic", "group", "jobs")
             slot = self._console.read_slot(kind, request) if reads_records else nullcontext()
             async with slot, page.reader:
                 try:
