@@ -2,6 +2,7 @@
 
 import json
 import socket
+import sys
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
@@ -129,6 +130,17 @@ def test_stalled_connections_get_a_status_and_make_room(api, sent):
         assert receive(clients[0]) == (503, ["1"])
         assert status(api, "/health/live") == 200
         assert min(api.metric(EVICTIONS), api.metric(REFUSALS)) >= 4
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux reports the time in the backlog")
+def test_the_stalls_of_clients_in_the_backlog_do_not_add_up(api):
+    with ExitStack() as stack, api.connect() as probe:
+        for _ in range(LIMIT * 25):  # 25 stalls in a row would exceed the probe's timeout
+            stack.enter_context(socket.create_connection((probe.host, probe.port)))
+        probe.timeout = 20
+        probe.request("GET", "/health/live")
+        with probe.getresponse() as response:
+            assert response.status == 200
 
 
 def test_stalled_uploads_get_a_status_and_make_room(api):

@@ -6,7 +6,8 @@ Rules:
   keeps room for those responses, for scrapes, which have their own limit, and for probes.
 - A full port stops accepting, so new clients wait in the listen backlog. A nearly full port ends
   keep-alive with ``Connection: close``, which cannot race with the client's next request.
-- At either limit, clients that have kept the broker waiting for `STALL_S` are evicted.
+- At either limit, clients that have kept the broker waiting for `STALL_S` are evicted. Silence in
+  the backlog counts too, so that the stalls of the clients ahead of a probe do not add up.
 - Every 429 and 503, whichever handler sends it, has ``Retry-After``, and is counted.
 """
 
@@ -92,17 +93,17 @@ class PortLimits:
         """The connections for everything but open event streams."""
         return min(self._configured_max, self.connections_max - self._counters.streams)
 
-    def make_room(self) -> None:
-        """Evict stalled clients from a full port."""
+    def make_room(self, waiting_count: int) -> None:
+        """Evict stalled clients from a full port, for the connections in its backlog."""
         self._warn(PORT_IS_FULL)
-        self._evict_stalled("connection", self.clients)
+        self._evict_stalled("connection", self.clients, waiting_count)
 
     def _warn(self, detail: str) -> None:
         if (now_s := self._node.loop.time()) >= self._next_log_s:
             self._next_log_s = now_s + _LOG_INTERVAL_S
             self._logger.warning("overload", detail, connections_max=self.connections_max)
 
-    def _evict_stalled(self, limit: str, clients: Iterable[Client]) -> bool:
+    def _evict_stalled(self, limit: str, clients: Iterable[Client], wanted: int = 0) -> bool:
         """Evict the clients that have stalled for longest; return whether there were any."""
         now_s = self._node.loop.time()
         if now_s < self._searched_s[limit] + _SEARCH_INTERVAL_S:
@@ -112,7 +113,7 @@ class PortLimits:
         cutoff_s = self._searched_s[limit] if limit == "connection" else now_s
         self._searched_s[limit] = now_s
         stalled = [each for each in clients if each.stalls_at_s <= cutoff_s]
-        count = self.connections_max // 8 + 1
+        count = max(wanted, self.connections_max // 8 + 1)
         for each in heapq.nsmallest(count, stalled, key=lambda each: each.stalls_at_s):
             self._node.server.count_close("http_overload", PORT_IS_FULL, each.address)
             self._counters.refusals["503"] += each.evict()

@@ -12,6 +12,7 @@ import socket
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
+from streambus_broker.http.backlog import silent_s, waiting_count
 from streambus_broker.http.overload import STALL_S
 from streambus_broker.network.handshakes import HandshakeLimiter
 from streambus_broker.network.tls_port import TlsPort
@@ -59,6 +60,7 @@ class HttpPort(TlsPort):
     """
 
     queued_handshakes_expire = False
+    pause_s = 0.01
 
     def __init__(
         self,
@@ -82,7 +84,7 @@ class HttpPort(TlsPort):
         connection_count = len(self._limits.clients) - len(self._unfinished)
         if connection_count + len(self.handshake_tasks) < self._limits.connections_max:
             return True
-        self._limits.make_room()
+        self._limits.make_room(waiting_count(self._listener))
         return False
 
     def try_admit(self, arrival: IncomingConnection) -> bool:
@@ -100,7 +102,7 @@ class HttpPort(TlsPort):
             return True
         task = asyncio.current_task()
         assert task is not None
-        stalls_at_s = self._loop.time() + _HANDSHAKE_STALL_S
+        stalls_at_s = self._loop.time() + max(_HANDSHAKE_STALL_S - silent_s(accepted), 0)
         self._unfinished[task] = _Handshake(task, arrival.address, stalls_at_s)
         self._limits.clients[self._unfinished[task]] = None
         try:

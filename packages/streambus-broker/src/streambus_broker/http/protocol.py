@@ -8,6 +8,7 @@ import weakref
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, cast
 
+from streambus_broker.http.backlog import silent_s
 from streambus_broker.http.memory import PIECE_BYTES
 from streambus_broker.http.overload import PORT_IS_FULL, STALL_S
 from streambus_broker.http.parsing import BoundedProtocol
@@ -45,7 +46,8 @@ class HttpProtocol(BoundedProtocol):
         super().connection_made(transport)
         transport.set_write_buffer_limits(high=PIECE_BYTES // 2)
         limit_kernel_buffer(transport)
-        self._progress_s = self.loop.time()
+        waited_s = silent_s(transport.get_extra_info("socket"))
+        self._progress_s = self.loop.time() - min(waited_s, STALL_S)
         for_handlers = {"transport": transport, "connection": weakref.proxy(self)}
         self.app_state = {**self.app_state, **for_handlers}  # ASGI exposes neither
         self.limits.clients[self] = None

@@ -23,7 +23,6 @@ if TYPE_CHECKING:
 
 _TLS_HANDSHAKE = 0x16
 _SHUTDOWN_S = 1.0
-_PAUSE_S = 0.1
 _ACCEPTS_PER_ITERATION = 100
 _TIMED_OUT = "the TLS handshake timed out"
 _DISCONNECTED = "the client disconnected during the TLS handshake"
@@ -40,6 +39,8 @@ class TlsPort:
 
     queued_handshakes_expire = True
     """Whether the timeout includes the wait for a handshake's turn."""
+    pause_s = 0.1
+    """The wait before the next attempt to accept, after one has failed or found no room."""
 
     def __init__(
         self, listener: socket.socket, handshakes: HandshakeLimiter, timeout_s: float
@@ -103,7 +104,7 @@ class TlsPort:
 
     def _pause(self) -> None:
         self._loop.remove_reader(self._listener)
-        self._loop.call_later(_PAUSE_S, self._listen)
+        self._loop.call_later(self.pause_s, self._listen)
 
     def _accept(self) -> None:
         for _ in range(_ACCEPTS_PER_ITERATION):
