@@ -2,6 +2,7 @@
 
 import asyncio
 import itertools
+from contextlib import suppress
 from random import Random
 
 import pytest
@@ -235,3 +236,35 @@ def test_consumer_group_reads_later_partitions_from_their_start(has_joined, is_p
         assert await read() == [b"new"]
 
     simulate(scenario, brokers=1)
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+@pytest.mark.parametrize("is_purged", [False, True])
+def test_aborted_records_and_markers_do_not_expire(restarts, is_purged):
+    async def scenario(world):
+        await world.create()
+        await world.send(3000)  # the cursor stops before the transactions
+        async with client(world, AsyncProducer) as producer:
+            for number in range(6):
+                with suppress(KeyError):
+                    async with producer.transaction() as tx:
+                        await tx.send("jobs", b"v")
+                        if number % 2:
+                            for _ in range(10):  # more than the transaction buffers
+                                await tx.send("jobs", bytes(400_000))
+                            await asyncio.sleep(1)
+                            raise KeyError
+        assert (await world.admin.offsets("jobs"))[0].latest > 3009
+        if restarts:
+            await world.restart()
+        await asyncio.sleep(10)
+        assert (await world.status()).available == 3003
+        await (
+            purge(world)
+            if is_purged
+            else world.admin.alter_topic("jobs", config={"retention_ms": 1, "delay_ms_max": 0})
+        )
+        await asyncio.sleep(10)
+        assert (await world.admin.describe_queue(world.group)).expired == 3003
+
+    simulate(scenario, brokers=1, retention_check_ms=1000)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import math
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from streambus_broker.config.scoped import LOCKS_MAX, reset_age_ms
@@ -29,6 +30,7 @@ from streambus_protocol import (
     AcknowledgeType,
     ErrorCode,
     ListJobsResponse,
+    ProtocolError,
     QueueOwner,
     QueuePartitionStatus,
     QueueResult,
@@ -69,6 +71,7 @@ class SharePartition:
 
     state: QueueState
     writer: StateWriter
+    _scanner: LogScanner
 
     def __init__(
         self, context: QueueContext, replica: Replica, group: str, *, create: bool
@@ -164,7 +167,9 @@ class SharePartition:
         part = await store.read(self.owner, 0, create=create)
         self._kind, time_slice = part.kind, TimeSlice(node.server, node.steady_s)
         self.state = state = QueueState(
-            self._settings.for_queue(part.kind), part.progress, self._log.markers.count
+            self._settings.for_queue(part.kind),
+            part.progress,
+            lambda *ends: self._scanner.count_empty(*ends),
         )
         self._holders = Holders(part.holders)
         self.writer = StateWriter(node, self._replica, store, self.owner, state, self._holders)
@@ -226,6 +231,11 @@ class SharePartition:
         if self.writer.is_dirty or self._node.loop.time() - self.writer.stored_s > _CONFIRM_S:
             self.writer.flush()
         self.wake()
+
+    def look_ahead(self) -> None:
+        """Find more unread offsets that must count neither as available nor as expired."""
+        with suppress(StorageError, ProtocolError):  # the delivery of the records reports it
+            self._scanner.look_ahead()
 
     def add_waiter(self, serve: Callable[[SharePartition], None]) -> None:
         """Call back whenever records may be available, and when the partition closes."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from streambus_broker.log.transactions import CONTROL, TRANSACTIONAL
+from streambus_broker.queues.empty_offsets import EmptyOffsets
 from streambus_broker.queues.pages import DELAYED, NEW, PAGE_OFFSETS
 from streambus_protocol import AcquiredPartition, AcquiredRange, retry_batch_max
 
@@ -17,6 +18,7 @@ if TYPE_CHECKING:
     from streambus_protocol import BatchHeader
 
 _SLICE_S = 0.01
+_LOOK_AHEAD_S = 0.002
 _GUARANTEED_SHARE = 100
 """A partition may always hold one in this many of the waiting records that a broker allows."""
 
@@ -83,6 +85,8 @@ class LogScanner:
         self._reader = reader
         self._checked_index, self._is_limit_set = -1, False  # caches `honours_delays`
         self._compacted_at_start = -1
+        self._empty, self._empty_isolation = EmptyOffsets(), state.settings.isolation_level
+        self._has_skipped = False
 
     def start_at(self, offset: int) -> None:
         """Begin the queue in a log that is older than it, and whose gaps are therefore no loss."""
@@ -140,11 +144,43 @@ class LogScanner:
 
         Other gaps held no jobs: a migrated topic has them in place of transaction markers.
         """
+        if self._state.cursor < stop:
+            self._state.expire_unread(min(stop, self._compacted_to), now_ms)
+
+    @property
+    def _compacted_to(self) -> int:
+        """Below this offset, compaction may have removed jobs of this queue."""
+        offset = self._log.compaction.cleaning_to
+        return 0 if offset == self._compacted_at_start else offset
+
+    def look_ahead(self) -> None:
+        """Read some batch headers of the backlog, if it may have offsets without jobs."""
+        state, log, node, end = self._state, self._log, self._context.node, self.end_offset
+        if self._empty_isolation != state.settings.isolation_level:
+            self._empty, self._empty_isolation = EmptyOffsets(), state.settings.isolation_level
+        empty, until_s = self._empty, node.steady_s() + _LOOK_AHEAD_S
+        empty.drop_before(state.cursor)
+        if empty.is_full or not log.log_start_offset <= empty.known_to < end:
+            return
+        has_transactions = self._has_skipped or log.transactions.needs_filtering
         if (
-            self._state.cursor < stop
-            and self._log.compaction.cleaning_to != self._compacted_at_start
+            has_transactions
+            or log.markers.count(0, end)
+            or self._compacted_at_start > empty.known_to
         ):
-            self._state.expire_unread(min(stop, self._log.compaction.cleaning_to), now_ms)
+            for header in node.store.headers(log, empty.known_to, end):
+                if empty.known_to < (lost_to := min(header.base_offset, self._compacted_to)):
+                    markers = log.markers.count(empty.known_to, lost_to)
+                    empty.extend(lost_to - markers, is_empty=False)
+                empty.extend(header.base_offset, is_empty=True)
+                empty.extend(header.next_offset, is_empty=self.skips(header))
+                if empty.is_full or node.steady_s() >= until_s:
+                    break
+
+    def count_empty(self, start: int, stop: int) -> int:
+        """Count the unread offsets of a range that are known to hold no job."""
+        markers = self._log.markers.count(max(start, self._empty.known_to), stop)
+        return self._empty.count(start, stop) + markers
 
     def skips(self, header: BatchHeader) -> bool:
         """Whether a batch below `end_offset` holds no jobs."""
@@ -161,6 +197,7 @@ class LogScanner:
         """Track the next consecutive records of a batch; return the new cursor."""
         state, header = self._state, batch.header
         if self.skips(header):
+            self._has_skipped = True
             return header.next_offset
         run = batch.first_run(state.cursor, header.next_offset)
         run = range(run.start, min(run.stop, run.start - run.start % PAGE_OFFSETS + PAGE_OFFSETS))

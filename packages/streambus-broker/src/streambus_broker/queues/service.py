@@ -60,6 +60,8 @@ if TYPE_CHECKING:
     )
 
 _CHECK_S = 1.0
+_LOOK_AHEAD_S_MAX = 0.003
+"""The time in each check for reading the backlogs of all partitions."""
 _LOAD_WAIT_S = 2.0
 _SESSIONS_MAX = 100
 """The limit for one connection."""
@@ -341,8 +343,13 @@ class QueueService:
                     partition.wake()
 
     async def _check(self) -> None:
+        left_s, steady_s = _LOOK_AHEAD_S_MAX, self._node.steady_s
         for count, partition in enumerate(self._ready(), 1):
             partition.check()
+            if left_s > 0:
+                began_s = steady_s()
+                partition.look_ahead()
+                left_s -= steady_s() - began_s
             if not count % 100:
                 await asyncio.sleep(0)
         self._partitions = {key: each for key, each in self._partitions.items() if not each.closed}

@@ -94,7 +94,7 @@ class QueueState:
     Args:
         settings: The group's settings, with the defaults filled in.
         progress: The stored position.
-        count_markers: Counts the offsets of a range that are known to hold no record.
+        count_empty: Counts the offsets of a range that are known to hold no job.
 
     Attributes:
         settings: The current settings; see `change_settings`.
@@ -108,7 +108,7 @@ class QueueState:
         self,
         settings: GroupSettings,
         progress: QueueProgress,
-        count_markers: Callable[[int, int], int] = lambda _start, _stop: 0,
+        count_empty: Callable[[int, int], int] = lambda _start, _stop: 0,
     ) -> None:
         self.settings = settings
         self.cursor = progress.cursor
@@ -117,7 +117,7 @@ class QueueState:
         self.succeeded: set[int] = set()
         self._totals = dict(zip(QueueTotals._fields, progress.totals, strict=True))
         self._expired_ms = progress.expired_ms
-        self._count_markers = count_markers
+        self._count_empty = count_empty
         self._locks = LockTable()
         self._keys = ActiveKeys()
         self._finished_keys: list[int] = []
@@ -166,10 +166,10 @@ class QueueState:
         return QueueProgress(self.cursor, start, QueueTotals(**self._totals), self._expired_ms)
 
     def count_unread(self, stop: int) -> int:
-        """Count the records from the cursor up to an offset, including aborted ones."""
+        """Count the offsets from the cursor up to ``stop`` that may hold jobs."""
         if stop <= self.cursor:
             return 0
-        return stop - self.cursor - self._count_markers(self.cursor, stop)
+        return stop - self.cursor - self._count_empty(self.cursor, stop)
 
     def final_progress(self, end_offset: int) -> QueueProgress:
         """The totals after the partition's deletion, by which all unfinished records expire."""
