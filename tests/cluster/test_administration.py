@@ -215,6 +215,7 @@ def test_replacement_is_planned_and_cancelled(cluster: Cluster) -> None:
         (partition,) = described["partitions"]
         assert (partition["adding"], partition["removing"]) == ([new], [old])
         assert "copying" in run(topic_command, "describe", "t", *where)[1]
+        assert run(cluster_command, "replace", str(old), "--cancel", "--dry-run", *where)[0] == 2
         assert run(cluster_command, "replace", str(old), "--cancel", *where)[0] == 0
         wait_until(lambda: cluster.topic("t").partitions[0].replicas == placed, "gone back")
         node = cluster.broker(new).node

@@ -366,6 +366,8 @@ def replace(
     """
     if (new is None) != cancel:
         raise typer.BadParameter("pass OLD and NEW, or OLD and --cancel")
+    if cancel and dry_run:
+        raise typer.BadParameter("--cancel cannot be combined with --dry-run")
     with open_admin(brokers, timeout_s) as admin:
         if new is None:
             moves = admin.cancel_replacement(old)
