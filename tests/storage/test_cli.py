@@ -91,6 +91,14 @@ def test_streambus_storage_takes_the_same_arguments(
     assert entry.load() is run_arguments
 
 
+def test_folder_of_trees_names_them(tmp_path, capsys):
+    trees = [tmp_path / "[a]" / each for each in ("data", "processes/1/data")]
+    for each in trees:
+        LSMTree.open(each).close()
+    assert main(["verify", str(tmp_path / "[a]")]) == 5
+    assert capsys.readouterr().err.split()[-2:] == list(map(str, trees))
+
+
 def test_non_tree_path_exits_with_5(tmp_path: Path) -> None:
     assert main(["stats", str(tmp_path)]) == 5
     done = subprocess.run(

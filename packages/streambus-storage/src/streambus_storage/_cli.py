@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import argparse
 import dataclasses
+import glob
 import json
 import os
 import sys
@@ -105,6 +106,8 @@ def _run(action: str, directory: str, output: str, **options: object) -> int:
         sys.stdout.flush()  # flush here, so that a broken pipe is handled below
     except NotATreeError as exc:
         print(f"error: {exc}", file=sys.stderr)
+        if trees := _trees_below(directory):
+            print("run the command for each of these trees:", *trees, sep="\n  ", file=sys.stderr)
         return NOT_FOUND
     except CorruptionError as exc:
         print(f"damaged: {exc}", file=sys.stderr)
@@ -118,6 +121,12 @@ def _run(action: str, directory: str, output: str, **options: object) -> int:
     except KeyboardInterrupt:
         return INTERRUPTED
     return code
+
+
+def _trees_below(directory: str) -> list[str]:
+    """Find the trees up to three levels down, which covers a broker's data directory."""
+    patterns = (os.path.join(glob.escape(directory), *"*" * n, "CURRENT") for n in (1, 2, 3))
+    return sorted(os.path.dirname(path) for each in patterns for path in glob.glob(each))
 
 
 def _verify(tree: LSMTree, output: str) -> int:
