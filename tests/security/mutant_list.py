@@ -104,7 +104,7 @@ MUTANTS = (
            "not in (None, principal)", "is not None",
            "a second login is refused", "test_a_client_logs_in_and_again_on_the_same_connection"),
     Mutant("23-any-broker", "requests.authorizer", "GrantAuthorizer._authorize",
-           "not may_act_as(caller.name, int(resource.name))",
+           "not self._may_act_as(caller.name, int(resource.name))",
            "False",
            "a broker speaks for another",
            "test_requests_between_brokers_need_a_certificate_of_that_broker"),

@@ -24,6 +24,7 @@ class Service:
         self.folder, self.data = folder, folder / "data"
         self.address, self.http = local_addresses(2, consecutive=4)
         self.server = self.tls = None
+        self.prefix = ()
 
     def __enter__(self):
         return self
@@ -34,7 +35,7 @@ class Service:
 
     def launch(self, *flags):
         flags = ["--http", self.http, *map(str, flags)]
-        self.server = ServerProcess(str(self.folder), self.address, flags)
+        self.server = ServerProcess(str(self.folder), self.address, flags, self.prefix)
         self.server.launch()
 
     def start(self, *flags):
@@ -52,8 +53,12 @@ class Service:
         self.server.kill()
         wait_until(lambda: not any(map(_is_running, self.pids().values())), "no orphans", 60)
 
-    def signal(self, index, number=signal.SIGKILL):
+    def signal(self, index, number):
         os.kill(self.pids()[index], number)
+
+    def crash(self, index):
+        os.kill(pid := self.pids()[index], signal.SIGKILL)
+        wait_until(lambda: not _is_running(pid), "its end", 60)
 
     def log(self):
         return list(map(json.loads, (self.folder / "broker.log").read_text().split("\n")[:-1]))

@@ -10,6 +10,7 @@ from streambus_broker.config.loader import load_config
 from streambus_broker.config.processes import may_act_as, process_node_id, split_node_id
 from streambus_broker.controller import commands as c
 from streambus_broker.controller import state_machine
+from streambus_broker.controller.brokers import BrokerRecord
 from streambus_broker.controller.state import ClusterState
 from streambus_broker.errors import ConfigError, StoredStateError
 from streambus_broker.processes.cores import automatic_count
@@ -40,6 +41,15 @@ def test_embedded_broker_refuses_processes(tmp_path):
         EmbeddedBroker(data_dir=str(tmp_path), processes=2).start()
 
 
+def test_broker_numbered_by_hand_is_never_taken_for_a_process(tmp_path):
+    state = ClusterState()
+    for n, host_id in ((1, "a"), (1000101, None), (1000102, "a")):
+        state.brokers[n] = BrokerRecord(n, 1, b"i", b"s", "h", 1, None, host_id=host_id)
+    assert list(map(state.owner, (1, 1000101, 1000102, 1000103))) == [1, 1000101, 1, 1]
+    with pytest.raises(ConfigError, match="reserved"):
+        EmbeddedBroker(data_dir=str(tmp_path), node_id=1000101, host_id="a").start()
+
+
 def test_every_data_port_is_shifted():
     config = BrokerConfig(
         advertise="a:100", listeners="x://[::1]:200,y://[::1]:0", advertised_listeners="x://b:300"
@@ -62,6 +72,7 @@ def test_every_data_port_is_shifted():
         {"http": "127.0.0.1:9094"},
         {"advertise": "a:65534"},
         {"voters": "1@127.0.0.1:9092,2@127.0.0.1:9094"},
+        {"voters": "1@127.0.0.1:9092,1000102@b:9092"},
     ],
 )
 def test_ports_suffice_for_two_processes_but_not_three(settings):
@@ -81,6 +92,7 @@ def test_ports_suffice_for_two_processes_but_not_three(settings):
         ("0::/", {"memory.max": 2**30}, 4),
         ("0::/a/b", {"a/cpu.max": "300000 100000", "a/b/cpu.max": "max 100000"}, 3),
         ("3:cpu,cpuacct:/docker/x", {"cpu/cpu.cfs_quota_us": 500, "cpu/cpu.cfs_period_us": 100}, 5),
+        ("0::/docker/x/service", {"service/cpu.max": "300 100", "cpu.max": "800 100"}, 3),
         ("3:cpu:/", {"cpu/cpu.cfs_quota_us": -1, "cpu/cpu.cfs_period_us": 100}, 16),
     ],
 )

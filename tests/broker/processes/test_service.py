@@ -2,16 +2,20 @@
 
 import contextlib
 import os
+import shutil
 import signal
 import socket
 import ssl
+import time
 
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from streambus_broker import EmbeddedBroker
+from streambus_broker.config.processes import process_node_id
 from streambus_broker.demo.server import BrokerDiedError
 from streambus_broker.errors import DataDirectoryError
+from streambus_broker.quorum.bootstrap import JoinError
 from streambus_client import Admin, Producer, Security
 from tests.broker.processes.service import (
     PARTITIONS,
@@ -84,16 +88,17 @@ def test_secured_service_survives_crashes_hangs_and_restarts(service, tmp_path):
         with checked_load(service.address, security=login) as advance:
             os.kill(service.server.pid, signal.SIGHUP)
             for index in (1, 0):
-                service.signal(index)
+                service.crash(index)
+                assert service.get("/health/live")[0] == 200
                 advance()
             assert metric("streambus_process_crashes") == {"0": 1, "1": 1}
             wait_until(lambda: metric("streambus_produced_records").get("1"))
 
-            service.signal(1, signal.SIGSTOP)
+            service.signal(0, signal.SIGSTOP)  # process 1 has taken the HTTP port over
             status, report = service.get("/health")
-            service.signal(1, signal.SIGCONT)
+            service.signal(0, signal.SIGCONT)
             assert status == 503
-            assert "process 1 does not answer" in report
+            assert "process 0 does not answer" in report
 
             service.wait_settled(2)
             settings.write_text("processes = 1")
@@ -123,7 +128,18 @@ def test_killing_a_host_under_load_loses_nothing(tmp_path):
             advance()
             hosts[victim].start("--processes", 1, "--node-id", victim, "--voters", voters)
             hosts[victim].wait_settled(1)
-            hosts[victim % 3 + 1].kill()
+
+            lost = victim % 3 + 1
+            hosts[lost].kill()
+            advance()
+            stranger = {"node_id": process_node_id(lost, 1), "join": hosts[victim].address}
+            with pytest.raises(JoinError, match="a process of host"):
+                EmbeddedBroker(data_dir=str(tmp_path / "stranger"), **stranger).start()
+            shutil.rmtree(hosts[lost].data)
+            hosts[lost].start("--processes", 1, "--node-id", lost, "--voters", voters)
+            with Admin(addresses) as admin:
+                wait_until(lambda: len(admin.describe_cluster().members) == count + 2, pause_s=0.2)
+                assert replica_counts(admin)[lost] == PARTITIONS
 
 
 def test_recover_takes_all_processes_of_a_directory(service):
@@ -137,6 +153,38 @@ def test_recover_takes_all_processes_of_a_directory(service):
     assert done.returncode == 0, done
     service.start()
     assert read_all(service.address, PARTITIONS) == [[b"kept"]] * PARTITIONS
+
+    with Admin(service.address) as admin:
+        kept = [[b"kept"] * (1 not in e.replicas) for e in admin.describe_topic("t").partitions]
+    assert service.stop() == 0
+    for tree in ("meta", "data"):  # of process 0, the only voter
+        shutil.rmtree(service.data / tree)
+    done = streambus("recover", str(service.data), "--yes")
+    assert done.returncode == 0, done
+    service.start("--join", f"127.0.0.1:{int(service.address.split(':')[1]) + 1}")
+    service.wait_settled(2)
+    assert read_all(service.address, PARTITIONS // 2) == kept
+
+
+def test_planned_stops_are_clean_and_quiet_under_any_init_system(service):
+    service.prefix = ["bash", "-c", 'trap "" CHLD; exec "$@"', "init"]
+    service.start("--processes", 2)
+    with Admin(service.address) as admin:
+        service.server.pause()  # so that process 1 stays down
+        admin.alter_member(1000101, "restart")
+        wait_until(lambda: any(e.state == "fenced" for e in admin.describe_cluster().members))
+    service.server.resume()
+    wait_until(lambda: any(each["event"] == "a broker has shut down" for each in service.log()))
+    service.wait_settled(2)
+
+    # The whole control group is signalled, and process 1 hears from the supervisor first.
+    service.signal(0, signal.SIGSTOP)  # delays the end of process 1
+    service.server.request_stop()
+    time.sleep(0.2)
+    for index, number in ((1, signal.SIGTERM), (0, signal.SIGTERM), (0, signal.SIGCONT)):
+        with contextlib.suppress(ProcessLookupError):
+            service.signal(index, number)
+    assert service.stop() == 0
 
 
 def test_taken_port_ends_the_start_and_adds_no_process(service):

@@ -21,7 +21,6 @@ from streambus_broker.clocks import monotonic, perf_counter
 from streambus_broker.config.addresses import OFF, split_address
 from streambus_broker.config.advertised import check_advertised, is_certified, resolve_advertised
 from streambus_broker.config.listeners import DEFAULT, KAFKA
-from streambus_broker.config.processes import split_node_id
 from streambus_broker.controller.commands import DeleteTopic
 from streambus_broker.controller.settings_resolver import SettingsResolver
 from streambus_broker.controller.slow_disks import CHECK_INTERVAL_S as DISKS_CHECK_S
@@ -289,8 +288,7 @@ class Broker(BrokerAliases):
         if config.has_kafka_port:
             kafka.start()
         if listener is not None:
-            self.history = History(self, self.jobs)
-            self.jobs.supervise("http", lambda: self._serve_http(listener))
+            self.start_http(listener)
         if exporters:
             self.jobs.supervise(
                 "tracing", lambda: trace_requests(server, self.pipeline, config.node_id, exporters)
@@ -613,7 +611,7 @@ class Broker(BrokerAliases):
         """
         # Truncated metadata may list no other broker while the Raft membership still does.
         members = {self.config.node_id, *self.quorum.membership.voters, *self.node.state.brokers}
-        is_only_host = self.call_supervisor and len({split_node_id(e)[0] for e in members}) == 1
+        is_only_host = self.call_supervisor and len(set(map(self.node.state.owner, members))) == 1
         if self.failed.is_set() or self.control.is_only_broker or is_only_host:
             return
         mark_corrupt(self.meta_tree, str(error))
@@ -627,8 +625,12 @@ class Broker(BrokerAliases):
 
     # --- observing -----------------------------------------------------------------------------
 
+    def start_http(self, listener: socket.socket) -> None:
+        """Serve HTTP on a bound socket, in the background, until the broker stops."""
+        self.history = History(self, self.jobs)
+        self.jobs.supervise("http", lambda: self._serve_http(listener))
+
     async def _serve_http(self, listener: socket.socket) -> None:
-        """Serve health and metrics over HTTP; starting does not wait for it."""
         # The import takes longer than the rest of the start-up. So a thread does it, after the
         # first clients have been served.
         await asyncio.sleep(_HTTP_DELAY_S)

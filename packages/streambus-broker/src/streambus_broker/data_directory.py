@@ -6,6 +6,7 @@ import contextlib
 import os
 from typing import TYPE_CHECKING, Any
 
+from streambus_broker.config.processes import FOLDER, is_process
 from streambus_broker.errors import ConfigError, DataDirectoryError, SettingError
 from streambus_broker.log.keys import partition_of
 from streambus_broker.security.audit import AuditLog
@@ -79,14 +80,19 @@ class DataDirectory:
         """Refuse to run one broker where several processes are requested, or hold the data.
 
         Raises:
-            ConfigError: The settings ask for several processes.
+            ConfigError: The settings ask for several processes, or for the id of one.
             DataDirectoryError: The directory has several processes, and no supervisor runs them.
         """
         if (count := self._config.processes) != "1":
             problem, remedy = "needs `streambus serve`", "leave it out for an embedded broker"
             raise ConfigError([SettingError("processes", count, problem, remedy)])
         is_alone = self._environment.call_supervisor is None
-        if is_alone and self._environment.file_system is None and has_processes(self.path):
+        if not is_alone or self._environment.file_system is not None:
+            return
+        if is_process(node_id := self._config.node_id, self._config.host_id):
+            problem = "is reserved for the processes of a host if host_id is set"
+            raise ConfigError([SettingError("node_id", node_id, problem, "stay below 1,000,000")])
+        if has_processes(self.path):
             remedy = "run it with `streambus serve`; --processes 1 merges them into one"
             raise DataDirectoryError(self.path, "holds the data of several processes", remedy)
 
@@ -236,6 +242,8 @@ class DataDirectory:
     def damage(self, error: Exception) -> DataDirectoryError:
         """The error for a directory with corrupt data."""
         remedy = _QUARANTINE_REMEDY if isinstance(error, QuarantinedError) else DAMAGE_REMEDY
+        if self._environment.file_system is None and has_processes(self.path):
+            remedy += f"; this concerns only meta/ and data/: keep {FOLDER}/ and all other files"
         return DataDirectoryError(self.path, f"is damaged: {error}", remedy)
 
     def superseded(self, error: Exception) -> DataDirectoryError:

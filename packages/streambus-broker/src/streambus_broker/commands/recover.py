@@ -84,7 +84,9 @@ def _read(paths: list[str]) -> tuple[list[Survivor], list[Survey]]:
     named = [each for each in paths if os.path.isdir(each)]
     real_paths = set(map(os.path.realpath, named))
     nested = [path for each in named for path in Layout(each).used_directories()]
-    survivors = [read_survivor(each, Environment()) for each in named]
+    survivors = [
+        read_survivor(each, Environment()) for each in named if not Layout(each).has_lost_first()
+    ]
     survivors += (
         read_survivor(each, Environment())
         for each in nested

@@ -36,6 +36,7 @@ if TYPE_CHECKING:
     from streambus_broker.processes.agent import Agent
 
 EXIT_OK, EXIT_FAILED, EXIT_USAGE = 0, 1, 2
+_RETIRE_S, _RETIRE_IDLE_S = 1.0, 60.0
 SETTINGS = [*settings_of(BrokerConfig), *RENAMED_SETTINGS]
 """The settings that ``serve`` reads from environment variables.
 
@@ -170,6 +171,7 @@ async def _serve(config: BrokerConfig, log_stream: TextIO, agent: Agent | None) 
             text += f"listening as {name} on {address}\n"
         if agent is None:
             announce(text)
+            broker.jobs.every(_RETIRE_S, "retire_processes", lambda: _retire_processes(broker))
         else:
             await agent.report_start(broker, text)
         tune_collector()
@@ -184,6 +186,19 @@ async def _serve(config: BrokerConfig, log_stream: TextIO, agent: Agent | None) 
     if broker.failure is not None:
         raise BrokerFailedError(broker.failure) from broker.failure
     return not stop.is_set()
+
+
+async def _retire_processes(broker: Broker) -> float:
+    """As a single broker, take over from this host's former processes, whose folders are lost."""
+    state, node_id = broker.node.state, broker.config.node_id
+    if not any(state.owner(each) == node_id != each for each in state.brokers):
+        return _RETIRE_IDLE_S
+    from streambus_broker.processes.resizing import Resizer
+
+    if left := await Resizer(broker.node, broker.quorum).step([0], {}):
+        event = f"taking over from processes that the data directory no longer has: {left}"
+        broker.node.cluster_logger.warning("resize", event, category="cluster")
+    return _RETIRE_IDLE_S  # or until the metadata changes
 
 
 def _count_items(broker: Broker) -> int:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import gc
+import signal
 from functools import partial
 from typing import TYPE_CHECKING, TextIO
 
@@ -44,6 +45,7 @@ def supervise(config: BrokerConfig, log_stream: TextIO, reload: Callable[[], Bro
         stop_on_signals(asyncio.get_running_loop(), supervisor.stop)
         return await supervisor.run(announce, partial(notify, "STOPPING=1"))
 
+    signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # an inherited SIG_IGN discards exit codes
     gc.enable()
     return asyncio.run(run())
 

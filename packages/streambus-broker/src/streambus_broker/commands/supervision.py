@@ -60,10 +60,13 @@ def stop_on_signals(loop: asyncio.AbstractEventLoop, stop: asyncio.Event) -> Non
     conventionally means "reload your configuration and reopen your logs" (logrotate,
     ``systemctl reload``); the broker supports neither, and ignores the signal.
     """
+    was_signalled = False  # a supervisor may have set ``stop`` just before the first signal
 
     def stopped(number: int) -> None:
-        if stop.is_set():
+        nonlocal was_signalled
+        if was_signalled:
             os._exit(128 + number)
+        was_signalled = True
         stop.set()
 
     for number in (signal.SIGTERM, signal.SIGINT):

@@ -3,6 +3,8 @@
 Process 0 has the configured node id and ports. Process 2 of node 37 has the node id 1003702, and
 each port + 2. The id names its owner, so hosts need no coordination to choose ids, and a peer can
 tell which certificate is valid for a process.
+
+An operator may also give such an id to a single broker. Only a process has a host id as well.
 """
 
 from __future__ import annotations
@@ -37,6 +39,11 @@ def split_node_id(node_id: int) -> tuple[int, int]:
     """The owner's node id and the process index; the opposite of `process_node_id`."""
     owner_id, index = divmod(node_id - _ID_BASE, PROCESSES_MAX)
     return (owner_id, index) if index and 1 <= owner_id <= OWNER_ID_MAX else (node_id, 0)
+
+
+def is_process(node_id: int, host_id: str | None) -> bool:
+    """Whether a broker is one of a host's further processes, and was not numbered by hand."""
+    return bool(host_id and split_node_id(node_id)[1])
 
 
 def may_act_as(certified_name: str, node_id: int) -> bool:

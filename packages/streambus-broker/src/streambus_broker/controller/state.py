@@ -6,6 +6,7 @@ from dataclasses import dataclass, field, fields, replace
 from typing import TYPE_CHECKING, Any
 
 from streambus_broker.config.features import Feature
+from streambus_broker.config.processes import is_process, split_node_id
 from streambus_broker.controller import election, placement
 from streambus_broker.controller.acls import Acls
 from streambus_broker.controller.records import (
@@ -245,6 +246,12 @@ class ClusterState:
                 ErrorCode.UNKNOWN_BROKER, f"there is no broker {broker_id} in this cluster"
             )
         return broker
+
+    def owner(self, broker_id: int) -> int:
+        """The node id of a process's host; for any other broker, its own id."""
+        record = self.brokers.get(broker_id)
+        is_single = record is not None and not is_process(broker_id, record.host_id)
+        return broker_id if is_single else split_node_id(broker_id)[0]
 
     def registered_broker(self, broker_id: int, epoch: int) -> BrokerRecord:
         """The broker, if ``epoch`` names its current registration.

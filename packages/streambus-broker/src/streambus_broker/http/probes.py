@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from streambus_broker.config.processes import split_node_id
 from streambus_broker.telemetry.health import Component, Health, ProcessState, combine_health
 
 if TYPE_CHECKING:
@@ -34,6 +35,6 @@ async def assess_host(
         index: Health(live, ready, uptime_ms, tuple(Component(*each) for each in components))
         for index, ((live, ready, uptime_ms, components), _) in answers.items()
     }
-    healths[0] = broker.health()
+    healths[split_node_id(broker.node.config.node_id)[1]] = broker.health()
     combined = combine_health(healths, [ProcessState(*each) for each in states], progress)
     return combined, [name for _, behind in answers.values() for name in behind]

@@ -279,10 +279,14 @@ class ControllerService:
             self.failure_detector.set_brokers(node.state.registrations, node.steady_s())
             if not self.failure_detector.end(broker_id, node.steady_s()):
                 continue  # it sent a keepalive or re-registered meanwhile
-            event = "a broker's registration has expired"
-            node.cluster_logger.warning(
-                "fence", event, category="cluster", broker=broker_id, epoch=record.epoch
-            )
+            if record.leaving:
+                event = "a broker has shut down"
+                node.cluster_logger.info("fence", event, broker=broker_id, epoch=record.epoch)
+            else:
+                event = "a broker's registration has expired"
+                node.cluster_logger.warning(
+                    "fence", event, category="cluster", broker=broker_id, epoch=record.epoch
+                )
             try:
                 # Propose the fencing only in this term: a successor that received it later could
                 # already have granted the broker a lease. A command in the log is safe, because a

@@ -159,8 +159,9 @@ class Fetcher:
             backoff_s = min(2 * backoff_s, _BACKOFF_S_MAX)
 
     def _log_failure(self, problem: str) -> None:
-        """Log why fetching fails, without repeating the same reason."""
-        if problem != self._problem:
+        """Log why fetching fails, without repeating the same reason or reporting a shutdown."""
+        ends = map(self._node.state.brokers.get, (self.leader, self._node.config.node_id))
+        if problem != self._problem and not any(each is None or each.leaving for each in ends):
             self._problem = problem
             self._node.cluster_logger.warning(
                 "follow", problem, category="cluster", leader=self.leader

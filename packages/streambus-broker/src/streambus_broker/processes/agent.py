@@ -13,7 +13,7 @@ from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
 from streambus_broker._version import BUILD
-from streambus_broker.config.addresses import OFF, join_address
+from streambus_broker.config.addresses import join_address
 from streambus_broker.config.broker import BrokerConfig
 from streambus_broker.http.probes import assess
 from streambus_broker.processes.channel import Channel, Exit
@@ -74,6 +74,7 @@ class Agent:
             "probe": lambda with_replicas: assess(broker, with_replicas=with_replicas),
             "is_ready": lambda: broker.health().ready,
             "metrics": self._render_metrics,
+            "serve_http": lambda number: broker.start_http(socket.socket(fileno=number)),
             "sizes": self._sizes,
             "growth_obstacle": self._resizer.growth_obstacle,
             "is_removed": self._resizer.is_removed,
@@ -82,7 +83,6 @@ class Agent:
         bound = {
             "listen": broker.address,
             "listeners": format_addresses(broker.listener_addresses),
-            "http": broker.http_address or OFF,
         }
         if self.config.has_kafka_port and broker.kafka_address:
             bound["kafka_listen"] = broker.kafka_address

@@ -47,26 +47,33 @@ class Child:
         start: Its latest report; None if it has never listened.
         is_listening: Whether the current process has reported its start.
         is_removed: Whether it has ended because the cluster removed it.
+        serves_http: Whether the current process was told to serve the HTTP port.
         crashes: How often it has ended unexpectedly.
         last_error: The last error that the current process has logged.
         silent_since_s: When the first of its unanswered calls began, by the event loop's clock.
     """
 
-    def __init__(self, index: int, log_stream: TextIO, logger: Logger) -> None:
+    def __init__(
+        self, index: int, log_stream: TextIO, logger: Logger, on_listening: Callable[[], None]
+    ) -> None:
         self.index = index
         self.start: Start | None = None
-        self.is_listening = self.is_removed = False
+        self.is_listening = self.is_removed = self.serves_http = False
         self.crashes = 0
         self.last_error = ""
         self.silent_since_s: float | None = None
         self._log_stream = log_stream
         self._logger = logger
+        self._on_listening = on_listening
         self._spawning = asyncio.Lock()
         self._process: asyncio.subprocess.Process | None = None
         self._channel: Channel | None = None
 
     async def run(
-        self, settings: dict[str, Any], handlers: Mapping[str, Callable[..., Any]]
+        self,
+        settings: dict[str, Any],
+        handlers: Mapping[str, Callable[..., Any]],
+        http: socket.socket | None,
     ) -> int:
         """Run the process once; return its exit code, or the negated number of a signal."""
         self.last_error = ""
@@ -76,7 +83,7 @@ class Child:
                 self._channel = Channel(ours, {**handlers, "started": self._on_start})
                 async with self._spawning:
                     bound = self.start.bound if self.start else {}
-                    self._process = process = await _spawn(settings | bound, theirs)
+                    self._process = process = await _spawn(settings | bound, theirs, http)
                 theirs.close()
                 self._logger.info(
                     "supervise", "process started", process=self.index, pid=process.pid
@@ -88,10 +95,12 @@ class Child:
             self.last_error = f"cannot start a process: {error}"
             return 1
         finally:
-            self.is_listening, self.silent_since_s = False, None
+            self.is_listening = self.serves_http = False
+            self.silent_since_s = None
 
     def _on_start(self, *report: Any) -> None:
         self.start, self.is_listening = Start(*report), True
+        self._on_listening()
 
     async def call(self, timeout_s: float, name: str, *arguments: Any) -> Any:
         """Call the process's `Agent`; return None if it is down, or does not answer in time."""
@@ -153,7 +162,9 @@ class Child:
             self._log_stream.flush()
 
 
-async def _spawn(settings: dict[str, Any], end: socket.socket) -> asyncio.subprocess.Process:
+async def _spawn(
+    settings: dict[str, Any], end: socket.socket, http: socket.socket | None
+) -> asyncio.subprocess.Process:
     """Run this process's own command again, so that the installed release is started."""
     given = {"build": BUILD, "parent": os.getpid(), "channel": end.fileno(), "settings": settings}
     environment = {key: value for key, value in os.environ.items() if key != "NOTIFY_SOCKET"}
@@ -164,6 +175,6 @@ async def _spawn(settings: dict[str, Any], end: socket.socket) -> asyncio.subpro
         stdin=asyncio.subprocess.DEVNULL,
         stdout=asyncio.subprocess.DEVNULL,
         stderr=asyncio.subprocess.PIPE,
-        pass_fds=[end.fileno()],
+        pass_fds=[each.fileno() for each in (end, http) if each is not None],
         process_group=0,  # Ctrl-C reaches only the supervisor, which stops the processes in order
     )

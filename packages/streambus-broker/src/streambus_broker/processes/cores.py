@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from pathlib import Path, PurePosixPath
+import os
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 from streambus_broker.config.processes import PROCESSES_MAX
@@ -34,9 +35,13 @@ def _cgroups(root: Path) -> Iterator[Path]:
     """This process's cgroups, of version 1 or 2, and their ancestors, whose limits also apply."""
     for line in _read(root / "proc/self/cgroup").splitlines():
         _, controllers, name = line.split(":", 2)
-        path = PurePosixPath(name.lstrip("/"))
+        parts = name.strip("/").split("/")
         for controller in {controllers, *controllers.split(",")}:
-            yield from (root / "sys/fs/cgroup" / controller / e for e in (path, *path.parents))
+            mount = root / "sys/fs/cgroup" / controller
+            # A container may mount only its own subtree, and still see the whole name.
+            tails = (Path(*parts[start:]) for start in range(len(parts)))
+            path = next((each for each in tails if os.path.isdir(mount / each)), Path())
+            yield from (mount / each for each in (path, *path.parents))
 
 
 def _numbers(group: Path, *names: str) -> list[int]:

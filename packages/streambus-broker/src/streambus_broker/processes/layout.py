@@ -47,17 +47,22 @@ class Layout:
         """The data directories in which a process has stored anything."""
         return [str(e) for e in self.directories().values() if os.path.exists(e / "meta/CURRENT")]
 
+    def has_lost_first(self) -> bool:
+        """Whether other processes have data, and process 0 has none."""
+        used = self.used_directories()
+        return bool(used) and str(self._root) not in used
+
     def check_complete(self) -> None:
         """Refuse to start a new cluster beside the data of a former one.
 
         Raises:
             StoredStateError: Other processes have data, and process 0 has none.
         """
-        used = self.used_directories()
-        if used and str(self._root) not in used:
+        if self.has_lost_first():
             problem = f"has data in {FOLDER}/, but the metadata of its first process is gone"
             remedy = (
-                "restore meta/ and data/, name its cluster with --join, or see `streambus recover`"
+                "restore meta/ and data/, or name its cluster with --join; on a cluster's only"
+                " host, run `streambus recover`, and then --join the port of process 1"
             )
             raise StoredStateError(str(self._root), problem, remedy)
 

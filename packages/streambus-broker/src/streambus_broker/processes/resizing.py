@@ -11,7 +11,7 @@ import shutil
 from typing import TYPE_CHECKING
 
 from streambus_broker.config.features import Feature
-from streambus_broker.config.processes import process_node_id, split_node_id
+from streambus_broker.config.processes import process_node_id
 from streambus_broker.controller import commands as c
 from streambus_broker.controller import state_machine
 from streambus_broker.controller.brokers import NO_BROKER
@@ -81,8 +81,8 @@ class Resizer:
         retiring = [
             each
             for each, record in state.brokers.items()
-            if split_node_id(each)[0] == kept[0] and each not in kept
-            if record.host_id == self._node.config.host_id
+            if state.owner(each) == kept[0] and each not in kept
+            if record.fenced or record.host_id == self._node.config.host_id
         ]
         if left := await self._move_replicas(kept, retiring, sizes):
             return left

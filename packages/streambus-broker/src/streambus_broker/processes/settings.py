@@ -29,13 +29,12 @@ _PORT_MAX = 65_535
 def process_settings(config: BrokerConfig, index: int) -> dict[str, Any]:
     """The arguments of a process's `BrokerConfig`, except for those that process 0 supplies."""
     values = {key: getattr(config, key) for key in settings_of(BrokerConfig)}
-    values |= {"processes": "1", "host_id": config.host_id or f"host-{config.node_id}"}
+    values |= {"processes": "1", "http": OFF, "host_id": config.host_id or f"host-{config.node_id}"}
     if index:
         values |= {
             "node_id": process_node_id(config.node_id, index),
             "data_dir": f"{config.data_dir}/{FOLDER}/{index}",
             "link_profiles": config.link_profiles or f"{config.data_dir}/link-profiles",
-            "http": OFF,
             "voters": "",
             "token": "",
         }
@@ -93,6 +92,9 @@ def _problems(config: BrokerConfig, count: int) -> Iterator[SettingError]:
             yield SettingError(key, getattr(config, key), problem, remedy)
     voters = parse_voters(config.voters) if config.voters else {}
     for node_id, (host, port) in voters.items():
+        if node_id in (process_node_id(config.node_id, index) for index in range(1, count)):
+            problem = f"names broker {node_id}, whose id belongs to a process of this host"
+            yield SettingError("voters", config.voters, problem, "name each host's node_id")
         if node_id != config.node_id and any(host == e[1] and port in e[2] for e in ranges):
             problem = f"gives broker {node_id} the port {port}, which this host needs"
             yield SettingError("voters", config.voters, problem, remedy)

@@ -3,10 +3,13 @@
 Rules:
 
 - Process 0 starts first. It locks the data directory, so nothing is written before it listens. It
-  stops last, because it may be the only voter.
+  stops last, because it may be the only voter. If only the others have data, they start with it,
+  so that it can join them.
 - Every process that has a folder runs, until the cluster has removed it. Its folder is deleted only
   if both the process itself and process 0 report the removal.
 - A process that ends is started again, with a growing pause while it keeps failing.
+- The supervisor keeps the HTTP port open, and one process serves it until that process ends.
+  Connections then wait in the backlog for the next one.
 - All processes have the same release and settings. If a restart would change either, the whole
   service restarts.
 """
@@ -29,6 +32,7 @@ from streambus_broker.telemetry.health import ProcessState
 from streambus_broker.telemetry.logs import LogSink
 
 if TYPE_CHECKING:
+    import socket
     from collections.abc import Callable, Coroutine
 
     from streambus_broker.config.broker import BrokerConfig
@@ -80,7 +84,8 @@ class Supervisor:
         self._existing = set(self._layout.directories())
         self._unstarted = set(range(self._count)) - self._existing
         self._children: dict[int, Child] = {}
-        self._tasks: list[asyncio.Task[None]] = []
+        self._tasks: set[asyncio.Task[None]] = set()
+        self._http: socket.socket | None = None
         self._ending = asyncio.Event()
         self._failure: BaseException | None = None
         self._progress = self._obstacle = ""
@@ -104,7 +109,10 @@ class Supervisor:
             AddressInUseError: Another program has a port of one of the processes.
             ProcessError: Process 0 cannot start, the host was removed, or the stop was not clean.
         """
-        self._launch(0)
+        for address in addresses(self._config, "http").values():
+            self._http, _ = bind(address, "http")
+        for index in sorted(self._existing) if self._layout.has_lost_first() else (0,):
+            self._launch(index)
         self._spawn(self._start_others(announce))
         self._spawn(self._end_on_stop(on_stop))
         await self._ending.wait()
@@ -114,6 +122,8 @@ class Supervisor:
         clean.append(await first.stop(timeout_s))
         for task in self._tasks:
             task.cancel()
+        if self._http is not None:
+            self._http.close()
         if self._failure is not None:
             raise self._failure
         if self.stop.is_set() and not all(clean):
@@ -129,29 +139,38 @@ class Supervisor:
         """Run a task whose failure ends the service."""
 
         def on_done(task: asyncio.Task[None]) -> None:
+            self._tasks.remove(task)
             if not task.cancelled() and task.exception() is not None:
                 self._failure = self._failure or task.exception()
                 self._ending.set()
 
-        self._tasks.append(asyncio.create_task(work))
-        self._tasks[-1].add_done_callback(on_done)
+        self._tasks.add(task := asyncio.create_task(work))
+        task.add_done_callback(on_done)
 
     # --- running -------------------------------------------------------------------------------
 
     def _launch(self, index: int) -> None:
         self._unstarted.discard(index)
         self._existing.add(index)
-        self._children[index] = Child(index, self._log_stream, self._logger)
+        self._children[index] = Child(index, self._log_stream, self._logger, self._assign_http)
         self._spawn(self._keep_running(self._children[index]))
+
+    def _assign_http(self) -> None:
+        """Give the HTTP port to the most stable process, unless one serves it already."""
+        listening = [each for each in self._children.values() if each.is_listening]
+        if self._http is not None and listening and not any(e.serves_http for e in listening):
+            child = min(listening, key=lambda each: (each.crashes, each.index))
+            child.serves_http = True
+            self._spawn(child.call(_CALL_TIMEOUT_S, "serve_http", self._http.fileno()))
 
     async def _start_others(self, announce: Callable[[str], None]) -> None:
         while (first := self._children[0].start) is None:  # noqa: ASYNC110 - only at the start
             await asyncio.sleep(_POLL_S)
-        for index in sorted((self._existing | self._unstarted) - {0}):
+        for index in sorted((self._existing | self._unstarted) - self._children.keys()):
             for key in BOUND:
                 for address in addresses(self._config, key, index).values():
                     bind(address, key)[0].close()
-        for index in sorted(self._existing - {0}):
+        for index in sorted(self._existing - self._children.keys()):
             self._launch(index)
         self._spawn(self._resize())
         # A host that needs no other waits for its processes, so that the first topic is spread.
@@ -176,13 +195,15 @@ class Supervisor:
             if child is not first and first.start is not None:
                 settings |= first.start.shared
             began_s = loop.time()
-            code = await child.run(settings, {"gather": self._gather, "states": self._states})
+            handlers: dict[str, Any] = {"gather": self._gather, "states": self._states}
+            code = await child.run(settings, handlers, self._http)
             if self._ending.is_set():
                 return
+            self._assign_http()
             if code == Exit.OUTDATED or (code == Exit.RESTART and self._is_reconfigured()):
                 self._logger.info("supervise", "restarting with a new release or new settings")
                 self._ending.set()
-            elif first.start is None:
+            elif child is first and first.start is None:
                 raise ProcessError(_describe_exit(child, code), 2 if code == 2 else 1)
             elif code == Exit.REMOVED:
                 self._on_removal(child)
@@ -262,7 +283,7 @@ class Supervisor:
             await asyncio.to_thread(self._layout.write, target)
             self._stored = target
 
-    # --- calls from process 0 ------------------------------------------------------------------
+    # --- calls from the processes --------------------------------------------------------------
 
     async def _gather(self, timeout_s: float, name: str, *arguments: Any) -> dict[int, Any]:
         """Call every process; return the answers that came in time, by index."""

@@ -13,6 +13,7 @@ import hashlib
 from typing import TYPE_CHECKING
 
 from streambus_broker.config.addresses import parse_voters, split_address
+from streambus_broker.config.processes import is_process
 from streambus_broker.controller.describe import ACTIVE_STATES
 from streambus_broker.errors import BrokerError
 from streambus_broker.network.lineage import is_successor
@@ -184,6 +185,9 @@ async def _query_members(
         await asyncio.sleep(_JOIN_PAUSE_S)
     members_by_id = {each.broker_id: each for each in response.members}
     own = members_by_id.get(config.node_id)
+    if own is not None and is_process(own.broker_id, own.host_id) and not config.host_id:
+        problem = f"its broker {own.broker_id} is a process of host {own.host_id}"
+        raise JoinError(address, f"{problem}; choose a node id below 1,000,000")
     if own is not None and own.state in ACTIVE_STATES:
         raise JoinError(
             address, f"it has a live broker {own.broker_id} already; choose another node id"

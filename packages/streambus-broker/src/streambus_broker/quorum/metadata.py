@@ -494,7 +494,7 @@ class MetadataQuorum:
         if not self._is_secured:
             return
         others = {*self.state.brokers, *self.membership.members()} - {node_id}
-        in_use = {split_node_id(each)[0] for each in others}
+        in_use = set(map(self.state.owner, others))
         for each in sorted({node_id, split_node_id(node_id)[0]} - in_use):
             await self.propose(RevokeCertificates(f"{BROKER} {each}", self._clock_ms() // 1000))
 

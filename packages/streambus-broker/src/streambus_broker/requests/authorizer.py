@@ -10,7 +10,6 @@ import shlex
 from enum import IntEnum, StrEnum
 from typing import TYPE_CHECKING, Protocol
 
-from streambus_broker.config.processes import may_act_as
 from streambus_broker.controller.acl_checks import check_not_denied, grant_operation_for, is_allowed
 from streambus_broker.controller.grants import ADMIN, ANY_TOPIC, Grant
 from streambus_broker.errors import RefusedError
@@ -189,7 +188,7 @@ class GrantAuthorizer:
         if self._optional and connection.principal is None:
             return
         caller = self._caller(connection)
-        if resource.kind == BROKER and not may_act_as(caller.name, int(resource.name)):
+        if resource.kind == BROKER and not self._may_act_as(caller.name, int(resource.name)):
             detail = f"{caller} may not act as broker {resource.name}"
             raise RefusedError(ErrorCode.NOT_ALLOWED, detail)
         if not is_allowed(self._state, caller, operation.value, *resource):
@@ -228,6 +227,9 @@ class GrantAuthorizer:
         if _is_coordinator_lookup(connection, operation, resource):
             return True
         return is_allowed(self._state, caller, operation.value, *resource)
+
+    def _may_act_as(self, certified_name: str, node_id: int) -> bool:
+        return certified_name == str(node_id) or certified_name == str(self._state.owner(node_id))
 
     def _caller(self, connection: Connection) -> Principal:
         caller = connection.principal

@@ -124,7 +124,7 @@ def combine_health(
     A crashed process leaves the host live, because the supervisor restarts it. A hung one does not.
 
     Args:
-        healths: The health of the processes that answered, by index; always of process 0.
+        healths: The health of the processes that answered, by index; at least one.
         states: The processes that should be running.
         progress: The remaining work of a change in the number of processes, or empty.
     """
@@ -140,7 +140,7 @@ def combine_health(
     components.append(Component("processes", status, problem or progress or None))
     live = all(e.live for e in healths.values()) and all(e.silent_s < _HUNG_S for e in missing)
     ready = not missing and all(each.ready for each in healths.values())
-    return Health(live, ready, healths[0].uptime_ms, tuple(components))
+    return Health(live, ready, max(each.uptime_ms for each in healths.values()), tuple(components))
 
 
 def _network(facts: HealthInputs) -> Component:
