@@ -93,9 +93,9 @@ def test_tools(cluster: Site, tool) -> None:
     (cluster.folder / "offsets.csv").write_text("input,0,100\n")
     tool(f"{reset} --from-file offsets.csv --execute")
     consume = "console-share-consumer --topic input --group g --max-messages 2"
-    for first in (100, 102):  # the rest of the first poll is returned without costing an attempt
+    for attempt, first in enumerate((100, 102), 1):  # a close fails the attempts of its last poll
         printed = tool(f"{consume} --formatter-property print.delivery=true")
-        assert printed == f"Delivery:1 {first} Delivery:1 {first + 1}"
+        assert printed == f"Delivery:{attempt} {first} Delivery:{attempt} {first + 1}"
     assert "g input 0 104 896" in tool("share-groups --describe --all-groups")
     measure = "share-consumer-perf-test --topic input --group g --timeout 120000"
     assert ", 896," in tool(f"{measure} --num-records 896")
