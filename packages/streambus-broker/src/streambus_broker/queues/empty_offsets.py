@@ -24,7 +24,6 @@ class EmptyOffsets:
         # Each range's end, and the number of empty offsets up to it. The first is only an origin.
         self._stops, self._totals = array("q", [0]), array("q", [0])
 
-    @property
     def is_full(self) -> bool:
         """Whether further ranges must wait for `drop_before`."""
         return len(self._stops) > _RANGES_MAX

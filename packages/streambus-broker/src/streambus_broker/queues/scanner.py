@@ -160,7 +160,7 @@ class LogScanner:
             self._empty, self._empty_isolation = EmptyOffsets(), state.settings.isolation_level
         empty, until_s = self._empty, node.steady_s() + _LOOK_AHEAD_S
         empty.drop_before(state.cursor)
-        if empty.is_full or not log.log_start_offset <= empty.known_to < end:
+        if empty.is_full() or not log.log_start_offset <= empty.known_to < end:
             return
         has_transactions = self._has_skipped or log.transactions.needs_filtering
         if (
@@ -174,7 +174,7 @@ class LogScanner:
                     empty.extend(lost_to - markers, is_empty=False)
                 empty.extend(header.base_offset, is_empty=True)
                 empty.extend(header.next_offset, is_empty=self.skips(header))
-                if empty.is_full or node.steady_s() >= until_s:
+                if empty.is_full() or node.steady_s() >= until_s:
                     break
 
     def count_empty(self, start: int, stop: int) -> int:
