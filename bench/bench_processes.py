@@ -12,81 +12,29 @@ import argparse
 import contextlib
 import itertools
 import os
-import random
-import selectors
-import socket
-import struct
 import tempfile
-import time
 from functools import partial
-from typing import TYPE_CHECKING
 
 import psutil
-from kafka.record.default_records import DefaultRecordBatchBuilder
 
+from bench.replay import Replay, Traffic, encode_requests, pin
 from bench.report import Report, compare, interleave, ratio_at_least
 from streambus_broker.demo.server import ServerProcess
 from streambus_client import Admin
 
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-
-_PRODUCERS, _IN_FLIGHT, _BATCHES, _RECORDS = 4, 5, 50, 2
-_RESPONSE_BYTES = 23 + 30 * _BATCHES
+_TRAFFIC = Traffic(connections=4, batches=50, records=2, mean_bytes=500)
 _FLOOR, _GOAL = 0.75, 0.9  # for each process
-_TIMEOUT_S = 60
-
-
-def _encode_request(rng: random.Random, partitions: list[int]) -> bytes:
-    """A Produce request of version 7 for the topic ``t``."""
-    header = struct.pack(">hhih", 0, 7, 1, 0)
-    parts = [header, struct.pack(">hhiih1si", -1, -1, 30_000, 1, 1, b"t", _BATCHES)]
-    for partition in rng.sample(partitions, _BATCHES):
-        builder = DefaultRecordBatchBuilder(2, 0, 0, -1, -1, -1, 1 << 20)
-        for offset in range(_RECORDS):
-            key, value = b"customer-%d" % rng.randrange(10**7), rng.randbytes(rng.randint(250, 750))
-            builder.append(offset, None, key, value, [("type", b"order")])
-        batch = builder.build()
-        parts += struct.pack(">ii", partition, len(batch)), batch
-    return sum(map(len, parts)).to_bytes(4) + b"".join(parts)
-
-
-def _replay(requests: dict[int, Iterator[bytes]], seconds: float) -> int:
-    """Send each port its requests for a while; return the number of acknowledged records."""
-    end_s, sent, answered = time.monotonic() + seconds, 0, 0
-    unread: dict[socket.socket, int] = {}
-    with contextlib.ExitStack() as stack, selectors.DefaultSelector() as selector:
-        for port in [*requests] * _PRODUCERS:
-            link = stack.enter_context(socket.create_connection(("127.0.0.1", port), _TIMEOUT_S))
-            link.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            selector.register(link, selectors.EVENT_READ, (link, requests[port]))
-            link.sendall(b"".join(itertools.islice(requests[port], _IN_FLIGHT)))
-            sent += _IN_FLIGHT
-        while answered < sent:
-            if not (events := selector.select(_TIMEOUT_S)):
-                raise TimeoutError("the brokers do not respond")
-            for link, source in (key.data for key, _ in events):
-                if not (data := link.recv(1 << 16)):
-                    raise ConnectionError("a broker closed its connection")
-                count, unread[link] = divmod(unread.get(link, 0) + len(data), _RESPONSE_BYTES)
-                answered += count
-                if time.monotonic() < end_s:
-                    link.sendall(b"".join(itertools.islice(source, count)))
-                    sent += count
-    return answered * _BATCHES * _RECORDS
 
 
 def _pin(service: psutil.Process) -> None:
     """Confine each broker process, with its threads, to a core of its own."""
     cores = itertools.cycle(sorted(os.sched_getaffinity(0)))
     for process, core in zip(service.children() or [service], cores, strict=False):
-        for thread in process.threads():
-            os.sched_setaffinity(thread.id, {core})
+        pin(process, {core})
 
 
 def _turn(count: int, options: argparse.Namespace, *, is_pinned: bool) -> float:
     """Measure the records per second of a new service with ``count`` processes."""
-    rng = random.Random(1)
     with (
         tempfile.TemporaryDirectory(prefix="streambus-bench-") as folder,
         contextlib.ExitStack() as stack,
@@ -95,19 +43,18 @@ def _turn(count: int, options: argparse.Namespace, *, is_pinned: bool) -> float:
         stack.callback(server.stop)
         server.start()
         admin = stack.enter_context(Admin(server.address))
-        admin.create_topic("t", partitions=_BATCHES * options.processes)
+        admin.create_topic("t", partitions=_TRAFFIC.batches * options.processes)
         partitions = admin.describe_topic("t").partitions
-        requests: dict[int, Iterator[bytes]] = {}
+        requests = {}
         for broker in admin.describe_cluster().members:
             led = [each.partition for each in partitions if each.leader == broker.node_id]
-            requests[broker.port] = itertools.cycle([_encode_request(rng, led) for _ in range(101)])
-        warm_up = _replay(requests, 1)
+            requests[broker.port] = encode_requests(_TRAFFIC, "t", led)
+        replay = Replay(_TRAFFIC, requests, stack)
+        replay.run(1)
         if is_pinned:
             _pin(psutil.Process(server.pid))
-        began_s = time.monotonic()
-        records = _replay(requests, options.seconds)
-        rate = records / (time.monotonic() - began_s)
-        if sum(each.latest for each in admin.offsets("t")) != warm_up + records:
+        rate = replay.run(options.seconds)
+        if sum(each.latest for each in admin.offsets("t")) != replay.records:
             raise RuntimeError("the brokers refused some requests")
     return rate
 

@@ -57,6 +57,7 @@ class Job(NamedTuple):
     certificates: str
     native: bool = False
     group: str = ""
+    linger_ms: int | None = None  # None: the library's default
 
     def kafka_settings(self) -> dict[str, Any]:
         """Return the connection settings for confluent-kafka."""
@@ -79,9 +80,14 @@ class Job(NamedTuple):
         codec = "zstd" if self.shape.feature == "zstd" else "none"
         if self.native:
             return import_module("streambus_client").Producer(
-                self.address, compression=codec, security=self._security()
+                self.address,
+                compression=codec,
+                linger_ms=self.linger_ms or 0,
+                security=self._security(),
             )
         settings = {"enable.idempotence": True, "compression.type": codec}
+        if self.linger_ms is not None:
+            settings["linger.ms"] = self.linger_ms
         return import_module("confluent_kafka").Producer(self.kafka_settings() | settings)
 
     def consumer(self) -> tuple[Callable[[], list[bytes]], Callable[[], None]]:

@@ -71,7 +71,8 @@ def _java(job: Job) -> list[str]:
     ]  # fmt: skip
 
 
-def _new_topic(cluster: Cluster, system: str, shape: Shape, fill: Callable[[Job], None]) -> Job:
+def new_topic(cluster: Cluster, system: str, shape: Shape, fill: Callable[[Job], None]) -> Job:
+    """Create a topic for ``shape``, call ``fill`` on it, and return the job for its clients."""
     admin, name = cluster.admin(shape), f"load-{uuid.uuid4().hex[:8]}"
     config = {"flush.messages": "1"} if system == "kafka-fsync" else {}
     library = import_module("confluent_kafka.admin")
@@ -91,6 +92,11 @@ def _total(processes: list[psutil.Process], read: Callable[[Any], float]) -> flo
     return total
 
 
+def cpu_seconds(processes: list[psutil.Process]) -> float:
+    """Return the CPU time of the processes, and of their children that have exited."""
+    return _total(processes, lambda each: sum(each.cpu_times()[:4]))
+
+
 def _usage(brokers: list[int], clients: list[int], schedule: Schedule) -> dict[str, float]:
     """Watch the processes until the window ends."""
     peak, readings, stolen_s = 0.0, [], psutil.cpu_times().steal
@@ -101,7 +107,7 @@ def _usage(brokers: list[int], clients: list[int], schedule: Schedule) -> dict[s
             for pid in brokers:
                 peak = max(peak, _total(process_tree(pid), lambda each: each.memory_info().rss))
         sides = ([each for pid in brokers for each in process_tree(pid)], client_processes)
-        cpu_s = [_total(side, lambda each: sum(each.cpu_times()[:4])) for side in sides]
+        cpu_s = [cpu_seconds(side) for side in sides]
         readings.append((time.monotonic(), *cpu_s))
     took_s, broker_s, client_s = (after - before for before, after in zip(*readings, strict=True))
     return {
@@ -120,9 +126,11 @@ def _schedule(rate: int, timing: Timing) -> Schedule:
     return Schedule(start, begin, end, end + timing.drain_s, expected)
 
 
-def measure(cluster: Cluster, system: str, shape: Shape, timing: Timing) -> dict[str, float]:
+def measure(
+    cluster: Cluster, system: str, shape: Shape, timing: Timing, *, linger_ms: int | None = None
+) -> dict[str, float]:
     """Run one turn; return its figures by the names in `results.UNITS`."""
-    job = _new_topic(cluster, system, shape, prime)
+    job = new_topic(cluster, system, shape, prime)._replace(linger_ms=linger_ms)
     with ExitStack() as stack:
         clients: list[_Client] = []
 
@@ -132,7 +140,7 @@ def measure(cluster: Cluster, system: str, shape: Shape, timing: Timing) -> dict
 
         replay = None
         if shape.feature == "backlog":
-            replay = start(_python("replay", _new_topic(cluster, system, shape, write_backlog)))
+            replay = start(_python("replay", new_topic(cluster, system, shape, write_backlog)))
         if shape.feature == "java":
             groups = [start(_java(job))] * shape.groups
         else:
