@@ -1,4 +1,4 @@
-"""``hatch run capacity``: brokers, disks and network for a load, from the recorded benchmarks.
+"""``hatch run capacity``: cores, hosts, disks and network for a load, from recorded benchmarks.
 
 docs/operations/capacity.md explains the model and its limits.
 """
@@ -6,19 +6,21 @@ docs/operations/capacity.md explains the model and its limits.
 from __future__ import annotations
 
 import argparse
+import itertools
 import json
 import math
 import sys
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
-from bench.report import RESULTS
-from bench.workloads.shapes import SHAPES
+from bench.cpu_model import STAGES, UNITS, Flow, Terms, used_cores, work_cores
+from bench.report import RESULTS, format_number
 
 UTILISATION = 0.6
-"""Share of a broker's time that the load may take while one other broker is down."""
+"""Share of the cores that the work may take while one host is down."""
 DISK_FILL = 0.7
 CLIENTS = {"kafka": "listener", "native": "native"}
 """The workloads' system for each value of ``--client``."""
+_PROCESSES_MAX = 100  # of ``serve --processes``
 _DAY_S = 86_400
 
 
@@ -32,16 +34,20 @@ class Load(NamedTuple):
     replicas: float = 3
     retention_days: float = 7
     disk_gb: float = 2000
+    request_batches: float = 1
+    host_cores: float = 8
 
 
 _HELP = {
     "records_per_s": "records that all producers write in a second",
     "record_bytes": "bytes of a record as it is stored, after compression",
-    "batch_records": "records in a request; 1 for send()",
+    "batch_records": "records in a batch, which is for one partition; 1 for send()",
     "readers": "consumer groups that read every record",
     "replicas": "replication factor",
     "retention_days": "days for which records are kept",
-    "disk_gb": "size of one broker's disk",
+    "disk_gb": "size of one host's disk",
+    "request_batches": "batches in a produce request; 1 for librdkafka",
+    "host_cores": "cores that one host has for brokers",
 }
 
 
@@ -49,38 +55,34 @@ class Speeds(NamedTuple):
     """The measured speeds of one broker.
 
     Attributes:
-        request_s: Time for one acknowledged request, without the disk's sync.
-        records_per_s: Records written plus records read, per second of broker CPU.
-        bytes_per_s: Bytes written plus bytes read, per second of broker CPU.
+        costs: CPU seconds for each stage and unit of `cpu_model`.
         rebuild_bytes_per_s: Copying to an empty follower.
         restore_bytes_per_s: Restoring from a backup.
     """
 
-    request_s: float
-    records_per_s: float
-    bytes_per_s: float
+    costs: Terms
     rebuild_bytes_per_s: float
     restore_bytes_per_s: float
+
+
+def cost_name(client: str, stage: str, unit: str) -> str:
+    """Return the name of a cost's row in the results."""
+    return f"{client}: {stage} per {unit}"
 
 
 def load_speeds(client: str) -> Speeds:
     """Read the speeds with one of `CLIENTS` from ``bench/results``."""
 
-    def figure(suite: str, what: str, field: str = "figure") -> float:
+    def figure(suite: str, what: str) -> float:
         rows = json.loads((RESULTS / f"{suite}.json").read_text(encoding="utf-8"))["rows"]
-        wanted = [row for row in rows if field == "figure" or row["baseline_name"] == "one broker"]
-        return float(next(row[field] for row in wanted if row["what"].startswith(what)))
-
-    # The shape with the highest rate: at lower rates, smaller batches use up the spare CPU.
-    shape, prefix = SHAPES["keyed"], f"keyed: {CLIENTS[client]}"
-    handled_per_s = figure("workloads", f"{prefix}: delivered") * (1 + shape.groups)
-    records_per_s = handled_per_s / figure("workloads", f"{prefix}: broker CPU")
+        return float(next(row["figure"] for row in rows if row["what"].startswith(what)))
 
     return Speeds(
-        figure("cluster", "send, acks=all, 3 replicas, unsynced (in memory), p50", "baseline")
-        / 1e3,
-        records_per_s,
-        records_per_s * shape.mean_bytes,
+        {
+            (stage, unit): figure("capacity", cost_name(client, stage, unit)) / 1e6
+            for stage in STAGES
+            for unit in UNITS
+        },
         figure("cluster", "an empty follower catches up") * 1e6,
         figure("operations", "restore into one broker") * 1e6,
     )
@@ -90,32 +92,58 @@ def plan(load: Load, speeds: Speeds) -> dict[str, str]:
     """Size a cluster; return the output lines by label."""
     rate = load.records_per_s * load.record_bytes
     writes, reads = load.replicas, load.replicas - 1 + load.readers
-    busy_brokers = (writes + reads) * max(
-        load.records_per_s / load.batch_records * speeds.request_s,
-        load.records_per_s / speeds.records_per_s,
-        rate / speeds.bytes_per_s,
-    )
+    flow = Flow(
+        load.records_per_s, load.record_bytes, load.batch_records, load.request_batches,
+        load.replicas, load.readers,
+    )  # fmt: skip
+    stages = work_cores(flow, speeds.costs)
+    work, spare_hosts = sum(stages.values()), int(load.replicas > 1)
+    process_cores = min(load.host_cores, 1)
+    processes_max = min(int(load.host_cores / process_cores), _PROCESSES_MAX)
+    busy_processes = math.ceil(work / UTILISATION / process_cores)
     kept_bytes = rate * load.retention_days * _DAY_S
     needs = {
         "replication": math.ceil(load.replicas),
-        "throughput": math.ceil(busy_brokers / UTILISATION) + (load.replicas > 1),
+        "throughput": math.ceil(busy_processes / processes_max) + spare_hosts,
         "disk space": math.ceil(writes * kept_bytes / (load.disk_gb * 1e9 * DISK_FILL)),
     }
     if load.replicas > 1:
         needs["a majority of voters"] = 3
     limit = max(needs, key=needs.__getitem__)
-    brokers = needs[limit]
-    share_mb, held_bytes = rate / brokers / 1e6, writes * kept_bytes / brokers
+    hosts = needs[limit]
+    processes = math.ceil(busy_processes / (hosts - spare_hosts))
+    cores = hosts * processes * process_cores
+    share_mb, held_bytes = rate / hosts / 1e6, writes * kept_bytes / hosts
+    rebuild_s = held_bytes / processes / speeds.rebuild_bytes_per_s
+    by_stage = ", ".join(f"{stage} {each:.2f}" for stage, each in stages.items())
     return {
-        "brokers": f"{brokers}, for {limit}",
-        "each is busy": f"{busy_brokers / brokers:.0%} of the time",
-        "each stores": f"{held_bytes / 1e9:,.0f} GB",
+        "hosts": f"{hosts}, for {limit}",
+        "brokers": f"{hosts * processes}, with serve --processes {processes}",
+        "work": f"{work:.2f} cores: {by_stage}",
+        "expected CPU use": f"{used_cores(flow, speeds.costs, cores):.2f} of {cores:g} cores",
+        "each host stores": f"{held_bytes / 1e9:,.0f} GB",
         "each disk writes": f"{2 * writes * share_mb:,.1f} MB/s",
         "each network": f"{writes * share_mb:,.1f} MB/s in, {reads * share_mb:,.1f} MB/s out",
-        "rebuilding a broker": f"{held_bytes / speeds.rebuild_bytes_per_s / 3600:,.1f} h at least",
+        "rebuilding a host": f"{rebuild_s / 3600:,.1f} h at least",
         "a backup grows by": f"{rate * _DAY_S / 1e9:,.0f} GB a day",
         "restoring everything": f"{kept_bytes / speeds.restore_bytes_per_s / 3600:,.1f} h at least",
     }
+
+
+def render_calibration(rows: list[dict[str, Any]]) -> str:
+    """Return the rows of ``bench capacity`` as two Markdown tables: the costs and the checks."""
+    figures = {row["what"]: row["figure"] for row in rows}
+    lines = [f"| µs of CPU per | {' | '.join(UNITS)} |", "|---|" + "---:|" * len(UNITS)]
+    for client, stage in itertools.product(CLIENTS, STAGES):
+        costs = (round(figures[cost_name(client, stage, unit)], 1) for unit in UNITS)
+        lines.append(f"| {stage}, `{client}` | {' | '.join(map(format_number, costs))} |")
+    lines += "", "| Check | Predicted cores | Measured cores | Error |", "|---|---:|---:|---:|"
+    lines += (
+        f"| {row['what']} | {row['figure']:.2f} | {row['baseline']:.2f} | {row['ratio'] - 1:+.0%} |"
+        for row in rows
+        if row["baseline"]
+    )
+    return "\n".join(lines)
 
 
 def _positive(text: str) -> float:

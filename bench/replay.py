@@ -14,9 +14,8 @@ import socket
 import struct
 import time
 from contextlib import ExitStack, suppress
+from importlib import import_module
 from typing import TYPE_CHECKING, NamedTuple
-
-from kafka.record.default_records import DefaultRecordBatchBuilder
 
 from streambus_protocol import (
     ACKS_ALL,
@@ -78,6 +77,7 @@ def encode_requests(
 
 
 def _kafka_request(topic: str, batches: _Batches) -> bytes:
+    library = import_module("kafka.record.default_records")
     parts = [
         struct.pack(">hhih", 0, 7, 1, 0),  # Produce, version 7
         struct.pack(">hhiih", -1, ACKS_ALL, _TIMEOUT_S * 1000, 1, len(topic)),
@@ -85,7 +85,7 @@ def _kafka_request(topic: str, batches: _Batches) -> bytes:
         len(batches).to_bytes(4),
     ]
     for partition, records in batches.items():
-        builder = DefaultRecordBatchBuilder(2, 0, 0, -1, -1, -1, 1 << 20)
+        builder = library.DefaultRecordBatchBuilder(2, 0, 0, -1, -1, -1, 1 << 20)
         for offset, (key, value) in enumerate(records):
             builder.append(offset, None, key, value, [("type", b"order")])
         batch = builder.build()

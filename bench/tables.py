@@ -15,7 +15,7 @@ import json
 import re
 from typing import TYPE_CHECKING, Any
 
-from bench.capacity import render_plan
+from bench.capacity import render_calibration, render_plan
 from bench.chart import kafka_comparison, throughput, workloads
 from bench.report import BENCH, PLOTS, RESULTS, format_number
 from bench.workloads.results import from_rows
@@ -100,6 +100,8 @@ def _summary(suite: str, *, targets_only: bool) -> str:
     ]
     if suite == "workloads":  # four systems side by side, not a figure and its baseline
         return "\n".join([*machines, "", markdown(from_rows(content["rows"]), verdicts=False)])
+    if suite == "capacity":
+        return "\n".join([*machines, "", render_calibration(content["rows"])])
     targeted = {(row["what"], row["figure"]) for row in content["rows"] if row["target"]}
     rows = [
         {**row, "overloaded": _is_overloaded(content, row)}

@@ -3,42 +3,72 @@
 from __future__ import annotations
 
 import json
-import re
 
 import pytest
 
-from bench.capacity import Load, Speeds, plan, render_plan
+from bench.bench_capacity import BURSTS, CHECKS, SETUPS, burst_flow
+from bench.capacity import Load, Speeds, load_speeds, plan, render_plan
+from bench.cpu_model import STAGES, UNITS, Flow, fit, used_cores, work_cores
 from bench.report import RESULTS
-from bench.workloads.results import from_rows
 
-SPEEDS = Speeds(1e-4, 400_000, 140e6, 100e6, 100e6)
+COSTS_US = ((400, 50, 40, 1, 5), (500, 0, 30, 0, 4), (300, 10, 20, 0, 2))
+COSTS = {
+    (stage, unit): cost / 1e6
+    for stage, row in zip(STAGES, COSTS_US, strict=True)
+    for unit, cost in zip(UNITS, row, strict=True)
+}
+SPEEDS = Speeds(COSTS, 100e6, 100e6)
+BUSY = Load(1e6, retention_days=0.001)  # 17.8 cores of work, so 30 processes
 
 
 @pytest.mark.parametrize(
-    ("load", "brokers"),
+    ("load", "hosts", "processes"),
     [
-        (Load(10), "3, for replication"),
-        (Load(10, replicas=1), "1, for replication"),
-        (Load(10, replicas=2), "3, for a majority of voters"),
-        (Load(10_000), "13, for disk space"),  # 18,144 GB on disks that take 1,400
-        (Load(100_000, retention_days=0.01), "9, for throughput"),  # bytes: 4.3 / 0.6, a spare
-        (Load(100_000, 1), "4, for throughput"),  # records: 1.5 / 0.6, a spare
-        (Load(10_500, 10, batch_records=1), "12, for throughput"),  # requests: 6.3 / 0.6, a spare
+        (Load(10), "3, for replication", 1),
+        (Load(10, replicas=1), "1, for replication", 1),
+        (Load(10, replicas=2), "3, for a majority of voters", 1),
+        (Load(10_000), "13, for disk space", 1),  # 18,144 GB on disks that take 1,400
+        (BUSY, "5, for throughput", 8),
+        (BUSY._replace(host_cores=32), "3, for replication", 15),
+        (BUSY._replace(host_cores=2.5), "16, for throughput", 2),
+        (BUSY._replace(host_cores=0.5), "61, for throughput", 1),
     ],
 )
-def test_the_scarcest_resource_decides(load: Load, brokers: str) -> None:
-    assert plan(load, SPEEDS)["brokers"] == brokers
+def test_the_scarcest_resource_decides(load, hosts, processes):
+    lines = plan(load, SPEEDS)
+    assert lines["hosts"] == hosts
+    assert lines["brokers"].endswith(f"--processes {processes}")
 
 
-@pytest.mark.parametrize(("client", "system"), [("kafka", "listener"), ("native", "native")])
-def test_the_model_predicts_the_recorded_cpu_of_three_brokers(client, system):
-    rows = json.loads((RESULTS / "workloads.json").read_text(encoding="utf-8"))["rows"]
-    measured = from_rows(rows)["replicated-keyed"][system]
-    output = render_plan(
-        f"--client {client} --records-per-s {measured['delivered']} --retention-days 1".split()
-    )
-    brokers, percent = map(int, re.findall(r"\d+", output)[:2])
-    assert brokers * percent / 100 == pytest.approx(measured["broker CPU"], rel=0.25)
+def test_work_counts_each_follower_and_group():
+    flow = Flow(10_000, 500, batch_records=10, request_batches=5, replicas=3, readers=4)
+    expected = {"produce": 0.085, "replication": 2 * 0.05, "fetch": 4 * 0.032}
+    assert work_cores(flow, COSTS) == pytest.approx(expected)
+
+
+@pytest.mark.parametrize(("rate", "cores"), [(1, 496e-6), (10_000, 1), (100_000, 9.6)])
+def test_rounds_use_only_spare_time(rate, cores):
+    assert used_cores(Flow(rate, 1000, 1, 1, 1, 0), COSTS, 1) == pytest.approx(cores, rel=0.01)
+
+
+def test_the_bursts_determine_every_cost():
+    counts = [burst_flow(traffic, *setup).counts(1) for traffic in BURSTS for setup in SETUPS]
+    seconds = [sum(each[term] * COSTS[term] for term in COSTS) for each in counts]
+    assert fit(list(zip(counts, seconds, strict=True))) == pytest.approx(COSTS, abs=1e-8)
+
+
+def test_noise_gives_no_negative_cost():
+    assert fit([({"a": 1, "b": 0}, 1.0), ({"a": 1, "b": 1}, 0.9)])["b"] == 0
+
+
+@pytest.mark.parametrize("name", CHECKS)
+def test_the_recorded_costs_predict_the_recorded_checks(name):
+    results = json.loads((RESULTS / "capacity.json").read_text(encoding="utf-8"))
+    row, check = next(row for row in results["rows"] if row["what"] == name), CHECKS[name]
+    cores = min(check.shape.brokers, results["machine"]["cores_usable"])
+    predicted = used_cores(check.flow(), load_speeds(check.client).costs, cores)
+    assert predicted == pytest.approx(row["figure"])
+    assert predicted == pytest.approx(row["baseline"], rel=0.3)
 
 
 @pytest.mark.parametrize("rate", ["0", "-1", "nan", "inf", "many"])
