@@ -21,15 +21,17 @@ _OFFSETS_MAX = 1 << 14
 _HIGH_BIT = bytes(byte & 128 for byte in range(256))
 _LOW_BITS = bytes(byte & 127 for byte in range(256))
 _BYTES = bytes(range(256))
+_SECOND_BYTE = [byte * 128 - 128 for byte in range(256)]
+"""The amount that a varint's second byte adds to its first, less that one's continuation bit."""
 _DELTA_SENTINEL = -(1 << 70)
 _OUT_OF_BOUNDS = 1 << 40
-_LENGTHS = [_OUT_OF_BOUNDS] * (1 << 15)
-"""Maps the first two bytes of a length varint to the number of bytes that follow the varint.
+_STEPS = [_OUT_OF_BOUNDS] * (1 << 15)
+"""Maps a length varint to the distance from its last byte to the next field.
 
 The entry is `_OUT_OF_BOUNDS` if the varint is negative or longer than two bytes.
 """
-_LENGTHS[: 1 << 14 : 2] = range(1 << 13)
-_LENGTHS[1] = 0  # None
+_STEPS[: 1 << 14 : 2] = range(1, 1 + (1 << 13))
+_STEPS[1] = 1  # None
 
 
 def check_records(section: bytes, count: int) -> int:
@@ -71,13 +73,13 @@ def _check_fast(data: bytes, count: int) -> int | None:
     for offset in range(2 * done, 2 * count, 2):  # as zigzag numbers
         size = data[at]
         if size > 127:
-            if data[at + 1] > 127:
-                at, delta = _skip_long_record(data, at, offset)
+            at += 1
+            if (second := data[at]) > 127:
+                at, delta = _skip_long_record(data, at - 1, offset)
                 largest = max(largest, delta)
                 continue
-            at += 1
-            size += data[at] * 128 - 128
-        stop = at + _LENGTHS[size]  # the record's last byte
+            size += _SECOND_BYTE[second]
+        stop = at + _STEPS[size]
         at += 3
         delta = data[at - 1]
         if delta > 127:
@@ -85,7 +87,7 @@ def _check_fast(data: bytes, count: int) -> int | None:
                 delta, at = read_zigzag(data, at - 1)
                 delta = 2 * delta if delta >= 0 else ~(2 * delta)
             else:
-                delta += data[at] * 128 - 128
+                delta += _SECOND_BYTE[data[at]]
                 at += 1
         if delta != previous:
             previous, delta = delta, delta >> 1 ^ -(delta & 1)
@@ -93,27 +95,28 @@ def _check_fast(data: bytes, count: int) -> int | None:
         size = data[at]
         if size > 127:
             at += 1
-            size += data[at] * 128 - 128
+            size += _SECOND_BYTE[data[at]]
             if size > 16383:  # three bytes hold every offset up to `RECORDS_MAX`
                 at += 1
                 size += data[at] * 16384 - 16384
         if size != offset:
             return None
-        size = data[at + 1]
-        if size > 127:
-            at += 1
-            size += data[at + 1] * 128 - 128
-        at += 2 + _LENGTHS[size]
+        at += 1
         size = data[at]
         if size > 127:
             at += 1
-            size += data[at] * 128 - 128
-        at += 1 + _LENGTHS[size]
-        if (at != stop or data[at]) and data[at : stop + 1] != headers:
-            if _skip_headers(data, at) != stop + 1:
+            size += _SECOND_BYTE[data[at]]
+        at += _STEPS[size]
+        size = data[at]
+        if size > 127:
+            at += 1
+            size += _SECOND_BYTE[data[at]]
+        at += _STEPS[size]
+        if (data[at] or at + 1 != stop) and data[at:stop] != headers:
+            if _skip_headers(data, at) != stop:
                 return None
-            headers = data[at : stop + 1]
-        at = stop + 1
+            headers = data[at:stop]
+        at = stop
     return largest if at == len(data) else None
 
 
@@ -129,8 +132,8 @@ def _skip_headers(data: bytes, at: int) -> int:
         size = data[at]
         if size > 127:
             at += 1
-            size += data[at] * 128 - 128
-        at += 1 + _LENGTHS[size]
+            size += _SECOND_BYTE[data[at]]
+        at += _STEPS[size]
         left -= 2
     return at
 
