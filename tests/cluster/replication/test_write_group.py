@@ -37,9 +37,9 @@ class Client(asyncio.Transport):
         self.connection.complete_handshake()
         self.decoder, self.responses, self.sent = FrameDecoder(), {}, 0
 
-    def send(self, batches):
+    def send(self, batches, timeout_ms=30_000):
         self.sent += 1
-        body = encode_message(ProduceRequest(ACKS_ALL, 30_000, tuple(batches)), 0)
+        body = encode_message(ProduceRequest(ACKS_ALL, timeout_ms, tuple(batches)), 0)
         self.connection.data_received(encode_frame(ApiKey.PRODUCE, 0, 0, self.sent, body))
 
     def write(self, data):
@@ -173,5 +173,41 @@ def test_an_internal_error_in_a_console_request_does_not_stop_syncs():
             async with asyncio.timeout(1):
                 await console.request(request, ProduceResponse)
         assert not clients[0].responses[1].partitions[0].error
+
+    cluster.run(program)
+
+
+@pytest.mark.parametrize("order", [1, -1])
+@pytest.mark.parametrize(
+    ("isolated_s", "timeout_ms", "code"),
+    [
+        (0.1, 30_000, 0),
+        (0.1, 50, ErrorCode.NOT_ENOUGH_REPLICAS_AFTER_APPEND),
+        (20, 120_000, ErrorCode.NOT_LEADER),
+    ],
+)
+def test_each_batch_of_a_request_gets_its_own_outcome(order, isolated_s, timeout_ms, code):
+    cluster = SimulatedCluster(1, brokers=3)
+
+    async def program():
+        async with AsyncAdmin(cluster.address, random=cluster.random) as admin:
+            await admin.create_topic("alone", partitions=15, replication_factor=1)
+            await admin.create_topic("copied", partitions=15, replication_factor=3)
+        await asyncio.sleep(1)
+        node, expected = cluster.machines[1].broker.node, {"alone": 0, "copied": code}
+        led = sorted(key for key, log in node.logs.items() if log.leads and key[0] in expected)
+        led, client = led[::order], Client(node)
+        assert len(led) == 10
+        client.send(ProducePartition(*key, batch_of(1, 0)) for key in led)
+        await client.results()
+        cluster.isolate(1)
+        client.send((ProducePartition(*key, batch_of(1, 2)) for key in led), timeout_ms)
+        await asyncio.sleep(0.04)
+        assert len(client.responses) == 1
+        await asyncio.sleep(isolated_s)
+        cluster.heal()
+        results = (await client.results())[len(led) :]
+        assert [each.error for each in results] == [expected[topic] for topic, _ in led]
+        assert not any(node.replicas[node.logs[key].partition_id].waiting for key in led)
 
     cluster.run(program)
