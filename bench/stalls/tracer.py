@@ -114,7 +114,7 @@ class Tracer:
     def _sample(self, _: int, frame: FrameType | None) -> None:
         frames = sys._current_frames() | {threading.get_ident(): frame}
         places = map(_place, frames.values())
-        self._places.update(each for each in places if each and not each.startswith("scheduler._"))
+        self._places.update(each for each in places if each not in ("", "ThreadWorker._run"))
 
     def _tick(self) -> None:
         now = self._read()
