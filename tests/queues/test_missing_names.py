@@ -58,7 +58,7 @@ def check(expected, *arguments, **options):
     simulate(scenario, brokers=1)
 
 
-@every_kind
+@pytest.mark.parametrize("kind", ["queue", "queue batch"])
 def test_jobs_that_fail_alone_reach_the_attempt_limit(kind):
     bad = ["import absent", "send absent", "send absent"]
     check((None, 5, bad), kind, bad + ["send replies"] * 5)
@@ -70,16 +70,19 @@ def test_an_error_of_all_jobs_stops_the_worker(kind, count):
     check((TopicNotFoundError, 0, []), kind, ["send absent"] * count)
 
 
-@pytest.mark.parametrize("kind", ["queue", "group"])
+def test_a_group_stops_for_a_topic_that_only_one_record_needs():
+    check((TopicNotFoundError, 1, []), "group", ["send replies", "send absent", "send replies"])
+
+
 class TestMixedOutcomes:
-    def test_an_error_of_many_jobs_stops_the_worker(self, kind):
-        check((ModuleNotFoundError, 10, []), kind, ["import os", "import absent"] * 20)
+    def test_an_error_of_many_jobs_stops_the_worker(self):
+        check((ModuleNotFoundError, 10, []), "queue", ["import os", "import absent"] * 20)
 
-    def test_a_deleted_topic_costs_no_job(self, kind):
-        check((None, 2, []), kind, ["send replies", "delete replies"], ["send replies"] * 3)
+    def test_a_deleted_topic_costs_no_job(self):
+        check((None, 2, []), "queue", ["send replies", "delete replies"], ["send replies"] * 3)
 
-    def test_a_call_that_began_before_the_failure_proves_nothing(self, kind):
-        check((None, 1, []), kind, ["sleep 20", "import absent"], workers=2)
+    def test_a_call_that_began_before_the_failure_proves_nothing(self):
+        check((None, 1, []), "queue", ["sleep 20", "import absent"], workers=2)
 
-    def test_the_next_job_decides_about_the_last(self, kind):
-        check((None, 2, ["import absent"]), kind, ["import os", "import absent"], ["import os"])
+    def test_the_next_job_decides_about_the_last(self):
+        check((None, 2, ["import absent"]), "queue", ["import os", "import absent"], ["import os"])

@@ -117,7 +117,7 @@ class AsyncWorkerPool:
         with self._lock:
             if self._has_ended:
                 return False
-            verdict = self.workers.on_failure(task, error, self._group.session.clock())
+            verdict = self.workers.on_failure(task, error)
         log_verdict(verdict, error)
         if verdict.action is Action.POSTPONE:
             return False

@@ -138,11 +138,11 @@ class Claim:
             self.last_progress_s = now
         self.in_progress += 1
 
-    def on_worker_end(self, offset: int, now: float) -> float:
-        """Record that a worker's call for the record at ``offset`` has ended; return its start."""
+    def on_worker_end(self, offset: int, now: float) -> None:
+        """Record that a worker's handler has returned or raised for the record at ``offset``."""
+        self.worker_start_times.pop(offset, None)
         self.in_progress -= 1
         self.last_progress_s = now
-        return self.worker_start_times.pop(offset, now)
 
 
 class Membership:

@@ -3,8 +3,9 @@
 Only such a failure counts as an attempt, or leads to a dead letter. Any other would repeat for
 every record, and move the whole topic to the dead letters.
 
-A missing topic or module is ambiguous, because a record may have named it. The record is at fault
-only if it fails alone: another record succeeds after it, and few others have the same error.
+A missing topic or module is ambiguous, because a record may have named it. A group stops. In a
+queue, one job must not stop every worker, so a job is at fault if it fails alone: another job
+succeeds after it, and few others have the same error.
 """
 
 from __future__ import annotations
@@ -51,7 +52,7 @@ class Cause(IntEnum):
     OUTAGE = 1
     """The cluster is unavailable for now: handle the record again."""
     AMBIGUOUS = 2
-    """The record or the deployment: `AmbiguousFailures` decides."""
+    """The record or the deployment; in a queue, `AmbiguousFailures` decides."""
     DEPLOYMENT = 3
     """Someone must change the program or the cluster: stop."""
 
@@ -117,13 +118,7 @@ class AmbiguousFailures:
         self._batch_failed_at: dict[tuple[str, int, int], float] = {}
 
     def decide(
-        self,
-        records: list[Record],
-        message: str,
-        now: float,
-        *,
-        others_run: bool,
-        blocks_others: bool = False,
+        self, records: list[Record], message: str, now: float, *, others_run: bool
     ) -> tuple[Cause, float]:
         """Return a failure's cause, and the wait in seconds if that is still ambiguous.
 
@@ -132,7 +127,6 @@ class AmbiguousFailures:
             message: The error's text, which names the topic or module.
             now: The present time.
             others_run: Whether calls for other records are in progress.
-            blocks_others: Whether later records are known to wait for this one.
         """
         if len(records) > 1:
             if len(self._batch_failed_at) > _BATCHED_MAX:
@@ -156,7 +150,7 @@ class AmbiguousFailures:
         if own.first_failed_at <= success_at:
             own.fails_alone = True  # from its next call on: this one may have preceded a repair
             return Cause.AMBIGUOUS, 0.0
-        expects_success = others_run or (success_at > -math.inf and not blocks_others)
+        expects_success = others_run or success_at > -math.inf
         if own.calls >= _CALLS_BEFORE_STOP and not expects_success:
             return Cause.DEPLOYMENT, 0.0
         # Retries go first, so the wait must outgrow them to give other records a turn.

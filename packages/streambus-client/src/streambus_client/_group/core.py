@@ -654,13 +654,11 @@ class GroupCore:
         A successfully handled record is marked as done, unless commits are manual.
         """
         claim, offset = task.claim, task.record.offset
-        began_at = claim.on_worker_end(offset, now)
+        claim.on_worker_end(offset, now)
         if not handled:
             workers.reschedule(task, now, is_read=self._is_read(claim))
             return
         workers.finished(task)
-        if not task.failures:  # a dead letter is no success
-            workers.ambiguous.success_began_at = began_at
         if not self.options.manual:
             self.hazards.check_output()
             last = offset if task.batch is None else task.batch[-1].offset

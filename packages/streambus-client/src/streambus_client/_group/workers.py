@@ -25,7 +25,7 @@ from enum import Enum
 from fnmatch import fnmatchcase
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from streambus_client._group.causes import OUTAGE_WAIT_S, AmbiguousFailures, Cause, cause_of
+from streambus_client._group.causes import OUTAGE_WAIT_S, Cause, cause_of
 from streambus_client._group.health import describe_error
 from streambus_client._group.retries import postponement_s, retry_delay_s
 from streambus_client.errors import InvalidArgumentError
@@ -139,7 +139,6 @@ class Workers:
             wakes the loop that refills the queue.
         stopping: Whether workers must begin no further task. It may be set without the lock.
         failure: The error that ends the run.
-        ambiguous: The failures that may or may not be their records' fault.
         transform: For ``transform``, runs a transaction that starts with a task and its record.
     """
 
@@ -150,7 +149,6 @@ class Workers:
         self.has_backlog = self.stopping = False
         self.failure: BaseException | None = None
         self.transform: Callable[[Task, object], Any] | None = None
-        self.ambiguous = AmbiguousFailures()
         self._status = status
         self._open_count = 0
         self._open_counts: dict[TopicPartition, int] = {}
@@ -258,7 +256,7 @@ class Workers:
 
     # --- Failures ---------------------------------------------------------------------------------
 
-    def on_failure(self, task: Task, error: Exception, now: float) -> Verdict:
+    def on_failure(self, task: Task, error: Exception) -> Verdict:
         """Decide what follows a failed attempt. A retry is scheduled by `reschedule`."""
         if (delay_s := postponement_s(error)) is not None:
             self._delays_s[task] = delay_s
@@ -268,26 +266,19 @@ class Workers:
         summary = f"{task}, attempt {attempt}: {describe_error(error)}"
         self._status.failures += 1
         self._status.last_error = summary
-        if cause is Cause.AMBIGUOUS and dead_letters:
-            cause, wait_s = self.ambiguous.decide(
-                task.records, describe_error(error), now,
-                others_run=len(self._last) - len(self._retries) > 1,
-                blocks_others=task.next_task is not None,
-            )  # fmt: skip
-            delay_s = wait_s if cause is Cause.AMBIGUOUS and len(task.records) == 1 else None
-        elif cause is Cause.OUTAGE and (retry or dead_letters):
-            delay_s = OUTAGE_WAIT_S
         if cause is Cause.RECORD:
             task.failures, delay_s = attempt, retry_delay_s(retry, error, attempt)
         if delay_s is not None:
-            action = Action.RETRY if cause is Cause.RECORD else Action.WAIT
-            self._delays_s[task] = delay_s
-        elif cause is Cause.DEPLOYMENT or dead_letters is None:
+            action, self._delays_s[task] = Action.RETRY, delay_s
+        elif cause is Cause.OUTAGE and (retry or dead_letters):
+            action = Action.WAIT
+            delay_s = self._delays_s[task] = OUTAGE_WAIT_S
+        elif cause in (Cause.AMBIGUOUS, Cause.DEPLOYMENT) or dead_letters is None:
             action = Action.FAIL
             self.fail(error)
         elif len(task.records) > 1:
             action = Action.SPLIT
-            task.failures = attempt - 1
+            task.failures -= 1
             self.split(task, len(task.records) // 2)
         else:
             action = Action.DEAD_LETTER
@@ -295,19 +286,14 @@ class Workers:
         return Verdict(action, attempt, f"failed to handle {summary}; {action.value}{when}")
 
     def split(self, task: Task, count: int) -> None:
-        """Keep a batch's first ``count`` records; any others become another task."""
+        """Keep a batch's first ``count`` records; any others become the next task."""
         if len(task.records) <= count:
             return
         task.batch, others = task.records[:count], task.records[count:]
         rest = Task(others[0], task.claim, task.ordering_key, others)
-        rest.failures = task.failures
-        if self.options.order == "none":
-            rest.ordering_key = task.claim.epoch, rest.record.offset
-            self.ready.append(rest)
-        else:
-            rest.next_task, task.next_task = task.next_task, rest
+        rest.failures, rest.next_task, task.next_task = task.failures, task.next_task, rest
         if rest.next_task is None:
-            self._last[rest.ordering_key] = rest
+            self._last[task.ordering_key] = rest
 
     def reschedule(self, task: Task, now: float, *, is_read: bool) -> None:
         """Take back an unfinished task from its worker; a revoked partition's does not wait."""
