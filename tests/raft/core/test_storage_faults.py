@@ -155,6 +155,31 @@ def test_20_replaced_disk_is_not_registered_again() -> None:
     assert not leader.core.status().members[NodeId(3)].foreign
 
 
+def test_20_lost_disk_that_was_never_recorded_is_not_recorded_after_demotion():
+    cluster = Cluster(registered=False)
+    leader = cluster.elect(1)
+    assert leader.core.status().membership.storage_of(NodeId(3)) is None
+    cluster.isolate(3)
+    replace_disk(cluster, 3)
+    leader.core.propose_membership([Change(ChangeKind.LEARNER, NodeId(3))])
+    cluster.tick(30)
+    cluster.heal()
+    cluster.tick(30)
+    assert leader.core.status().membership.storage_of(NodeId(3)) == 900
+
+
+def test_20_replaced_disk_of_a_learner_is_reported():
+    cluster = Cluster()
+    leader = cluster.elect(1)
+    leader.core.propose_membership([Change(ChangeKind.LEARNER, NodeId(3))])
+    cluster.tick(30)
+    box = replace_disk(cluster, 3)
+    leader.core.propose(b"one")
+    cluster.tick(30)
+    assert leader.core.status().members[NodeId(3)].foreign
+    assert box.commands == [b"one"]
+
+
 def test_20_readded_voter_votes_before_learning_of_it() -> None:
     """The node's vote was needed before its own log recognized it again (seed 1025058)."""
     cluster = Cluster()

@@ -45,14 +45,16 @@ def check_storage_ids(node: Node) -> None:
 
 
 def renew_sessions(node: Node, before: Membership) -> None:
-    """Reset replication progress for members whose recorded storage id has been removed.
+    """Reset replication progress for members whose storage id is to be learned again.
 
-    Otherwise the leader would record the lost disk's storage id in the configuration again, and
-    exclude the replacement disk from quorums.
+    Otherwise the leader would record the lost disk's storage id in the configuration, and exclude
+    the replacement disk from quorums. A voter may be demoted before its id was ever recorded.
     """
     after = node.conf_history.current
     for member in node.progress:
-        if before.storage_of(member) is not None and after.storage_of(member) is None:
+        is_demoted = before.is_voter(member) and not after.is_voter(member)
+        was_recorded = before.storage_of(member) is not None
+        if (was_recorded or is_demoted) and after.storage_of(member) is None:
             node.progress[member] = node.new_progress(node.log.last)
             node.reads.rounds_acked.pop(member, None)
 
@@ -72,7 +74,7 @@ def admit_reply(node: Node, member: NodeId, progress: Progress, storage_id: int)
         return True
     fresh = node.new_progress(node.log.last + 1)
     fresh.storage_id = storage_id
-    if node.conf_history.current.is_voter(member):
+    if known is not None or node.conf_history.current.is_voter(member):
         fresh.foreign = storage_id != (progress.storage_id if known is None else known)
     node.progress[member] = fresh
     node.reads.rounds_acked.pop(member, None)
