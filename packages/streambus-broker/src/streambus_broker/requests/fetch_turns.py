@@ -4,6 +4,9 @@ One append may wake many consumers, and one fetch may read a long backlog. Meanw
 wait, and so would the thread that syncs their records, which needs the interpreter lock. So all
 sessions together read for one slice, and then queue for the next loop iteration. The slice grows
 with the time that was left to other work, so that producers cannot starve consumers either.
+
+A backlog reader would save up a long slice between its requests. So its slice depends only on the
+time for which it has just queued.
 """
 
 from __future__ import annotations
@@ -20,6 +23,11 @@ _SLICE_S_MIN = 0.0005
 _SLICE_S_MAX = 0.020
 _PAUSE_S = 0.002
 _RECENT_S = 0.1
+
+
+def backlog_slice_s(queued_s: float) -> float:
+    """How long a fetch may go on reading from storage, after it has queued for ``queued_s``."""
+    return max(queued_s / 2, _SLICE_S_MIN)
 
 
 class FetchScheduler:

@@ -14,6 +14,7 @@ Rules:
 
 from __future__ import annotations
 
+import math
 from typing import TYPE_CHECKING, Any, Protocol
 
 from streambus_broker.log.delayed_fetch import DelayedFetch
@@ -21,6 +22,7 @@ from streambus_broker.log.fetch_minimum import FetchMinimum
 from streambus_broker.network.calls import DeferredResponse
 from streambus_broker.network.steps import Steps, run_to_completion
 from streambus_broker.partitions.consumer_sessions import NO_REPLICA
+from streambus_broker.requests.fetch_turns import backlog_slice_s
 from streambus_protocol import NamedTuple
 
 if TYPE_CHECKING:
@@ -86,6 +88,7 @@ class PendingFetch:
         "_minimum",
         "_node",
         "_omitted",
+        "_queued_at_s",
         "_reader",
         "_remaining_bytes",
         "_request",
@@ -115,6 +118,7 @@ class PendingFetch:
         self._request = request
         self._deferred: DeferredResponse | None = None
         self._lacks_memory = False
+        self._queued_at_s = math.inf
         self._unread: list[CachedPartition] = []
         wait_ms = min(request.wait_max_ms, node.config.fetch_wait_ms_max)
         self.deadline_s = session.used_s + wait_ms / 1000
@@ -183,15 +187,26 @@ class PendingFetch:
             if not self._apply_changes() or (stop_s is None and self._session.due):
                 turns.add(self._resume)
                 return None
-            tree_reads = node.store.tree_reads
+            tree_reads, began_s = node.store.tree_reads, node.steady_s()
             unread = self._unread or self._start_read_pass()
             if unread:
                 self._fit_memory()
             while unread:
                 self._read(unread.pop())
-                if unread and (stop_s is None or node.steady_s() >= stop_s):
+                if not unread:
+                    break
+                now_s, is_backlog = node.steady_s(), node.store.tree_reads > tree_reads
+                if (
+                    stop_s is None
+                    or now_s >= stop_s
+                    or (
+                        is_backlog
+                        and now_s - began_s >= backlog_slice_s(began_s - self._queued_at_s)
+                    )
+                ):
+                    self._queued_at_s = now_s
                     self._call.connection.account.charge(self, self._size_bytes)
-                    add = turns.add_backlog if node.store.tree_reads > tree_reads else turns.add
+                    add = turns.add_backlog if is_backlog else turns.add
                     add(self._resume)
                     return None
         finally:
