@@ -73,8 +73,10 @@ def status(api, path):
 def all_slots_taken(api):
     with ExitStack() as stack:
         head = HEAD + b"Expect: 100-continue\r\n\r\n"
-        clients = [connect(api, stack, head) for _ in range(LIMIT // 2)]
-        assert all(each.recv(100).startswith(b"HTTP/1.1 100") for each in clients)
+        clients = []
+        for _ in range(LIMIT // 2):  # one at a time, so that the first has waited longest
+            clients.append(connect(api, stack, head))
+            assert clients[-1].recv(100).startswith(b"HTTP/1.1 100")
         yield clients
 
 
@@ -126,10 +128,12 @@ def test_each_request_of_a_burst_is_written_or_refused(api):
 @pytest.mark.parametrize("sent", [b"", HEAD], ids=["silent", "half a head"])
 def test_stalled_connections_get_a_status_and_make_room(api, sent):
     with ExitStack() as stack:
-        clients = [connect(api, stack, sent) for _ in range(LIMIT + 4)]
-        assert receive(clients[0]) == (503, ["1"])
+        # The kernel reports silence in clock ticks, so clients that connect together are evicted in
+        # any order. A second port's worth of clients replaces them all.
+        clients = [connect(api, stack, sent) for _ in range(2 * LIMIT + 4)]
+        assert [receive(each) for each in clients[:LIMIT]] == [(503, ["1"])] * LIMIT
         assert status(api, "/health/live") == 200
-        assert min(api.metric(EVICTIONS), api.metric(REFUSALS)) >= 4
+        assert min(api.metric(EVICTIONS), api.metric(REFUSALS)) >= LIMIT
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux reports the time in the backlog")
