@@ -12,16 +12,8 @@ from contextlib import ExitStack, closing
 import pytest
 
 from streambus_client import Consumer, Producer
-from streambus_client._blocking._io_loop import ROUND_S_MAX, SENDERS_MIN, Task, in_io_loop
+from streambus_client._blocking._io_loop import ROUND_S_MAX, Task, in_io_loop
 from streambus_client.errors import ClientError, DeliveryTimedOutError, RecordTooLargeError
-
-
-@pytest.fixture(autouse=True)
-def _many_senders():
-    with ExitStack() as stack:
-        for _ in range(SENDERS_MIN):
-            stack.enter_context(closing(Task()))
-        yield
 
 
 def wait_until(holds):

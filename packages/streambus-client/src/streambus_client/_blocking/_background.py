@@ -6,9 +6,9 @@ expires overdue batches.
 Each loop takes due work under the producer's lock, sends the request without the lock, and reports
 the result. ``_producer.sender`` makes all decisions.
 
-In a process with many sender threads, each delegates its small requests to a shared I/O loop
-(``_io_loop``), unless a caller waits for them. The sender thread still does everything that may
-take long: connecting, large requests, overdue responses, failures and callbacks.
+A sender thread delegates its small requests to the process's I/O loop (``_io_loop``), unless a
+caller waits for them. It still does everything that may take long: connecting, large requests,
+overdue responses, failures and callbacks.
 """
 
 from __future__ import annotations
@@ -16,7 +16,6 @@ from __future__ import annotations
 import contextlib
 import logging
 import math
-import os
 import threading
 import time
 from functools import partial
@@ -24,20 +23,13 @@ from typing import TYPE_CHECKING
 
 from streambus_client._blocking import _finalizers
 from streambus_client._blocking._futures import wait_for_all
-from streambus_client._blocking._io_loop import (
-    ROUND_S_MAX,
-    Steps,
-    Task,
-    has_many_senders,
-    in_io_loop,
-)
+from streambus_client._blocking._io_loop import ROUND_S_MAX, Steps, Task, in_io_loop
 from streambus_client._blocking._produce_exchange import ProduceExchange
 from streambus_client._blocking._signal import Signal, wake
 from streambus_client._callbacks import run_callbacks
 from streambus_client._clock import monotonic
 from streambus_client._network.operations import refresh_metadata
 from streambus_client._producer.encoding import encode_pending
-from streambus_client._producer.pacer import Pacer
 from streambus_client._producer.pipeline import as_client_error
 from streambus_client._producer.sender import is_acknowledged
 from streambus_client._producer.wakeups import MAINTENANCE, LoopId
@@ -61,9 +53,6 @@ _DELEGATED_TIMEOUT_S_MIN = 10 * ROUND_S_MAX
 _LOCK_WAIT_S = 0.002
 """How long the I/O loop waits for a producer's lock, which a slow partitioner may hold."""
 _log = logging.getLogger("streambus_client")
-_pacer: Pacer[threading.Lock] = Pacer()
-if hasattr(os, "register_at_fork"):  # pragma: no branch - missing where nothing can fork
-    os.register_at_fork(after_in_child=_pacer.clear)
 
 
 class BackgroundSender:
@@ -296,14 +285,11 @@ class BackgroundSender:
         self._advance(exchange)
         if not pipeline.has_results:
             return True
-        call, is_awaited = pipeline.calls[0], self.batch_completed.has_waiters
-        may_delegate = self._may_delegate(call)
+        may_delegate = self._may_delegate(pipeline.calls[0])
         self._report(exchange)
         if may_delegate:
             while callbacks := task.run(self._delegated_steps(exchange)):
                 run_callbacks(callbacks)
-        elif not (is_awaited or pipeline.calls):
-            self._throttle(waiter, len(call.batches))
         return True
 
     def _advance(self, exchange: ProduceExchange) -> None:
@@ -329,30 +315,9 @@ class BackgroundSender:
         elif not (call.is_urgent or call.has_ended):  # there is no backlog to send first
             exchange.wait()
 
-    def _throttle(self, waiter: threading.Lock, batch_count: int) -> None:
-        """Wait for the request rate limiter, unless a caller is waiting for the batches."""
-        now = began = monotonic()
-        _pacer.enter(waiter)
-        try:
-            while True:
-                waiter.acquire(False)
-                until = _pacer.ready_at(waiter)
-                if until > now:
-                    with self._lock:
-                        until = min(until, began + self._core.sender.throttle_s_max())
-                if until <= now or self._stopping or self.batch_completed.has_waiters:
-                    return
-                waiter.acquire(timeout=until - now)
-                now = monotonic()
-        finally:
-            successor = _pacer.leave(waiter, batch_count, now)
-            if successor is not None:
-                wake(successor)
-
     def _may_delegate(self, call: ProduceCall) -> bool:
         return (
-            has_many_senders()
-            and not (call.is_urgent or self.batch_completed.has_waiters)
+            not (call.is_urgent or self.batch_completed.has_waiters)
             and call.size_bytes <= _DELEGATED_BYTES_MAX
             and self._core.options.delivery_timeout_s >= _DELEGATED_TIMEOUT_S_MIN
         )

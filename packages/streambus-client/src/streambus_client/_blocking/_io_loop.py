@@ -1,4 +1,4 @@
-"""One thread that does the non-blocking work of many sender threads.
+"""One thread that does the non-blocking work of all sender threads.
 
 Switching threads costs more than a small request does. So a sender thread passes a generator to
 this loop, and sleeps until the generator returns. The loop works in *rounds*: it resumes every
@@ -41,8 +41,6 @@ just None to continue later in the same round.
 
 ROUND_S_MAX = 0.1
 """The time after which a round returns its generators to their threads (rule 3)."""
-SENDERS_MIN = 16
-"""The number of sender threads from which the loop is used. Fewer are faster by themselves."""
 _GROUP_SIZE = 4
 """The number of generators that advance in lockstep (rule 2)."""
 
@@ -58,7 +56,6 @@ class Task:
         self.outcome: BaseException | None = None
         self.ended = threading.Lock()
         self.ended.acquire()
-        _shared.tasks.add(self)
 
     def run(self, steps: Steps[T]) -> T | None:
         """Run a generator in the loop, from its first ``yield`` on.
@@ -91,7 +88,6 @@ class Task:
 
     def close(self) -> None:
         """Stop using the loop."""
-        _shared.tasks.discard(self)
         if self._loop is not None:
             _shared.release(self._loop)
 
@@ -199,7 +195,6 @@ class _SharedLoop:
     def __init__(self) -> None:
         self._lock = threading.Lock()
         self.loop: _Loop | None = None
-        self.tasks: set[Task] = set()
 
     def acquire(self) -> _Loop:
         with self._lock:
@@ -224,12 +219,6 @@ class _SharedLoop:
         if self.loop is not None:
             self.loop.close_sockets()
         self._lock, self.loop = threading.Lock(), None
-        self.tasks.clear()
-
-
-def has_many_senders() -> bool:
-    """Whether the process has enough sender threads to gain from the loop."""
-    return len(_shared.tasks) >= SENDERS_MIN
 
 
 def in_io_loop() -> bool:

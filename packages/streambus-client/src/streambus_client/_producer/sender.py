@@ -39,7 +39,6 @@ from streambus_client._producer.idempotence import (
     SequenceOutcome,
     classify,
 )
-from streambus_client._producer.pacer import THROTTLE_S_MAX
 from streambus_client._producer.reroute import reroute_batch
 from streambus_client._producer.wakeups import MAINTENANCE, LoopId, Wakeups
 from streambus_client._producer.window import REQUESTS_MAX, Window
@@ -75,8 +74,6 @@ _size_of = attrgetter("size_bytes")
 _LEADER_REFRESH_S = 0.1
 _PAUSE_S_MIN = 0.001
 _OVERDUE_PAUSE_S = 0.02
-_THROTTLE_SHARE_MAX = 0.1
-"""The maximum fraction of the delivery timeout that a sender may wait in the rate limiter."""
 _DEADLINE_SHARE_MAX = 0.1
 """The fraction of the delivery timeout by which a batch may expire early under rule 7."""
 _CONTENT_CODES = frozenset(
@@ -266,12 +263,6 @@ class Sender:
             due_at = min(due_at, moment if moment > now else now + _OVERDUE_PAUSE_S)
         alarm = self.wakeups.set_alarm(loop, due_at, now)
         return None if alarm == math.inf else max(alarm - now, _PAUSE_S_MIN)
-
-    def throttle_s_max(self) -> float:
-        """The maximum rate limiter delay for a sender; 0 if a batch is full or being flushed."""
-        if any(batch.closed for batch in self._accumulator.next_batches()):
-            return 0.0
-        return min(THROTTLE_S_MAX, self._options.delivery_timeout_s * _THROTTLE_SHARE_MAX)
 
     def lookup_timeouts(self, now: float) -> tuple[float, float]:
         """Return the deadline and per-attempt timeout for a metadata or producer id request.
