@@ -12,7 +12,7 @@ from __future__ import annotations
 import struct
 from typing import TYPE_CHECKING
 
-from xxhash import xxh3_64_intdigest
+from xxhash import xxh3_64
 
 from streambus_protocol._records.columns import Columns, decode_native_columns
 from streambus_protocol._records.compression import DECOMPRESSED_BYTES_MAX
@@ -64,7 +64,7 @@ def wrap_record_batch(batch: bytes | memoryview) -> bytes:
     Raises:
         BatchError: corrupt, of an unknown kind, or without records; see its subclasses.
         ModuleNotFoundError: the package ``crc32c`` is missing; the extra ``kafka`` installs it.
-    Cost: two checksums and two copies.
+    Cost: two checksums and one copy.
     """
     header = check_record_batch(batch)
     return _wrap(header, memoryview(batch)[RECORD_BATCH_HEADER_BYTES : header.size])
@@ -109,9 +109,9 @@ def wrap_produced_batch(
         raise CorruptBatchError("the offsets of a produced batch have gaps")
     if attributes & CODEC_BITS or len(section) > decompressed_bytes_max:
         records = decompress_records(header.codec, section, decompressed_bytes_max)
+        largest_ms = base_ms + check_records(records, count)
     else:
-        records = stored[RECORDS_FROM:]
-    largest_ms = base_ms + check_records(records, count)
+        largest_ms = base_ms + check_records(stored, count, RECORDS_FROM)
     if largest_ms == max_ms or attributes & APPEND_TIME:
         return header, stored
     if not -(2**63) <= largest_ms < 2**63:
@@ -135,7 +135,7 @@ def detach_record_batch(batch: bytes | memoryview) -> bytes:
     Raises:
         BatchError: corrupt, of an unknown kind, or without records; see its subclasses.
         ModuleNotFoundError: the package ``crc32c`` is missing; the extra ``kafka`` installs it.
-    Cost: three checksums and two copies.
+    Cost: three checksums and one copy.
     """
     header = check_record_batch(batch)
     header = header._replace(
@@ -161,8 +161,9 @@ def _wrap(header: RecordBatchHeader, section: memoryview) -> bytes:
         last_delta, 0, base_ms, max_ms, producer_id, base_sequence, producer_epoch, 0,
         attributes, crc,
     )  # fmt: skip
-    checked = head + section
-    return PREFIX.pack(base_offset, leader_epoch, xxh3_64_intdigest(checked)) + checked
+    checksum = xxh3_64(head)
+    checksum.update(section)
+    return PREFIX.pack(base_offset, leader_epoch, checksum.intdigest()) + head + section
 
 
 def unwrap_record_batch(stored: bytes | memoryview, *, verify: bool = True) -> bytes:

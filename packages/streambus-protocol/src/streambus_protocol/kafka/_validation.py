@@ -34,8 +34,8 @@ _STEPS[: 1 << 14 : 2] = range(1, 1 + (1 << 13))
 _STEPS[1] = 1  # None
 
 
-def check_records(section: bytes, count: int) -> int:
-    """Check that an uncompressed section holds ``count`` records at the offset deltas 0, 1, 2 ...
+def check_records(data: bytes, count: int, start: int = 0) -> int:
+    """Check that ``data[start:]`` holds ``count`` records at the offset deltas 0, 1, 2 ...
 
     Returns:
         Their largest timestamp delta.
@@ -45,13 +45,13 @@ def check_records(section: bytes, count: int) -> int:
     Cost: about half as much as ``decode_records``, and far less for records of one size.
     """
     try:
-        largest = _check_fast(section, count)
+        largest = _check_fast(data, count, start)
         if largest is not None:
             return largest
     except (IndexError, CorruptBatchError):
         pass  # the slow decoder below reports the exact error
     try:
-        columns = decode_records_slow(section, count)
+        columns = decode_records_slow(data[start:], count)
     except IndexError:
         raise CorruptBatchError("the records of a batch end too early") from None
     if columns.offset_deltas:
@@ -59,12 +59,12 @@ def check_records(section: bytes, count: int) -> int:
     return max(columns.timestamp_deltas or (0,))
 
 
-def _check_fast(data: bytes, count: int) -> int | None:
+def _check_fast(data: bytes, count: int, at: int = 0) -> int | None:
     """Check each record's length fields in turn, and return the largest timestamp delta.
 
     On None or an error, the caller falls back to ``decode_records_slow``.
     """
-    at = done = 0
+    done = 0
     largest, previous = _DELTA_SENTINEL, -1  # counted: the latest delta, as a zigzag number
     headers = b"\0"  # the latest valid headers, with their count
     while count - done >= _RUN_MIN and (run := _check_uniform_run(data, at, done, count)):
