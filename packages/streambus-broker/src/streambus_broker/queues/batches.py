@@ -55,6 +55,12 @@ class BatchCache:
             self._size_bytes -= size_bytes
             oldest.reader.evict(oldest)
 
+    def discard(self, batch: Batch) -> None:
+        """Stop counting a batch, and forget its records' positions."""
+        self._size_bytes -= self._sizes.pop(batch, 0)
+        if positions := self._positions.pop((batch.reader.partition_id, batch.header), ()):
+            self._positions_bytes -= _memory_bytes(positions)
+
     def new_slicer(self, batch: Batch) -> BatchSlicer:
         """Prepare to cut a batch, with its records' positions if they are still known."""
         key = batch.reader.partition_id, batch.header  # includes offset and checksum
@@ -234,6 +240,13 @@ class BatchReader:
         self._batches.insert(index, batch)
         self.cache.use(batch, len(view) + _BATCH_OVERHEAD_BYTES)
         return batch
+
+    def evict_before(self, offset: int) -> None:
+        """Forget the batches whose records all precede an offset."""
+        count = bisect_right(self._ends, offset)
+        for batch in self._batches[:count]:
+            self.cache.discard(batch)
+        del self._ends[:count], self._batches[:count]
 
     def evict(self, batch: Batch) -> None:
         """Forget a batch, if it is cached."""

@@ -227,9 +227,10 @@ class SharePartition:
             self._node.loop.call_soon(self._dispatch)
 
     def check(self) -> None:
-        """Do the periodic work: store the cursor, notice a deletion, and apply retention."""
+        """Periodically store the cursor, notice a deletion, free batches, apply retention."""
         if self.writer.is_dirty or self._node.loop.time() - self.writer.stored_s > _CONFIRM_S:
             self.writer.flush()
+        self._reader.evict_before(self.state.progress.start_offset)
         self.wake()
 
     def look_ahead(self) -> None:
