@@ -343,16 +343,17 @@ class QueueService:
                     partition.wake()
 
     async def _check(self) -> None:
-        left_s, steady_s = _LOOK_AHEAD_S_MAX, self._node.steady_s
+        left_s, steady_s, served = _LOOK_AHEAD_S_MAX, self._node.steady_s, 0
         for count, partition in enumerate(self._ready(), 1):
             partition.check()
             if left_s > 0:
                 began_s = steady_s()
                 partition.look_ahead()
-                left_s -= steady_s() - began_s
+                left_s, served = left_s - (steady_s() - began_s), count
             if not count % 100:
                 await asyncio.sleep(0)
-        self._partitions = {key: each for key, each in self._partitions.items() if not each.closed}
+        kept = [(key, each) for key, each in self._partitions.items() if not each.closed]
+        self._partitions = dict(kept[served:] + kept[:served])  # the others look ahead next
 
     async def activate(self) -> list[tuple[str, QueuePartitionStatus]]:
         """Have leaders load the queues that this broker coordinates.
