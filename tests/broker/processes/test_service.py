@@ -132,9 +132,9 @@ def test_killing_a_host_under_load_loses_nothing(tmp_path):
             lost = victim % 3 + 1
             hosts[lost].kill()
             advance()
-            stranger = {"node_id": process_node_id(lost, 1), "join": hosts[victim].address}
+            duplicate = {"node_id": process_node_id(lost, 1), "join": hosts[victim].address}
             with pytest.raises(JoinError, match="a process of host"):
-                EmbeddedBroker(data_dir=str(tmp_path / "stranger"), **stranger).start()
+                EmbeddedBroker(data_dir=str(tmp_path / "duplicate"), **duplicate).start()
             shutil.rmtree(hosts[lost].data)
             hosts[lost].start("--processes", 1, "--node-id", lost, "--voters", voters)
             with Admin(addresses) as admin:

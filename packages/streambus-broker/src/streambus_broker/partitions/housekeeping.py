@@ -56,6 +56,7 @@ class Housekeeping:
             return
         now_ms = node.retention_now_ms()
         logs, rest_s = list(node.logs.values()), 0.0
+        share_s = node.config.retention_check_ms / 1000 / 2 / max(len(logs), 1)
         for log in logs:
             if find_expired(log, now_ms) is None:
                 continue
@@ -75,7 +76,6 @@ class Housekeeping:
                     deleted_bytes=deleted_bytes,
                     log_start_offset=log.log_start_offset,
                 )
-            share_s = node.config.retention_check_ms / 1000 / 2 / len(logs)
             rest_s += min(_REST_RATIO * (node.steady_s() - began_s), share_s, _REST_S_MAX)
             pause_s = rest_s if rest_s >= _REST_S_MIN else 0
             rest_s -= pause_s
