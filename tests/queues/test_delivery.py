@@ -22,6 +22,25 @@ async def test_members_share_one_batch(world):
 
 
 @simulated()
+async def test_a_batch_stays_cached_only_until_its_jobs_are_finished(world):
+    await world.send(1000, value=b"x" * 100)
+    member = await world.create()
+    slow = await member.fetch(1)
+    while jobs := await member.fetch(100):
+        await member.ack(jobs)
+
+    async def cached_bytes():
+        await asyncio.sleep(2)
+        services = (each.broker.queues._service for each in world.cluster.machines.values())
+        caches = [each._context.cache for each in services if each]
+        return sum(each._size_bytes + each._positions_bytes for each in caches)
+
+    assert await cached_bytes() > 100_000
+    await member.ack(slow)
+    assert await cached_bytes() == 0
+
+
+@simulated()
 async def test_waiting_fetch_gets_a_new_record_at_once(world):
     member = await world.create()
     fetch = asyncio.ensure_future(member.fetch(wait_ms=20_000))
