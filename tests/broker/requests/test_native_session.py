@@ -156,6 +156,21 @@ def test_long_read_lets_later_requests_pass(running, reader, writer, monkeypatch
     assert [bool(one.batches) for one in reader.results().values()] == [True] * 4
 
 
+def test_a_backlog_reader_cannot_save_up_a_long_slice():
+    with EmbeddedBroker(tail_cache_bytes=0) as broker, Reader(broker.address) as client:
+        client.create_topic("t", 4)
+        client.poll(range(4))
+        for partition in range(4):
+            client.produce("t", b"v", partition=partition)
+        node = broker.broker.node
+        later_s = node.steady_s() + 0.1  # enough idle time for the longest slice
+        node.steady_s = lambda: later_s + node.store.tree_reads / 1000  # each read takes 1 ms
+        requests = FetchRequest(0, 1, 9999, (), session_epoch=1), FetchRequest(0, 1, 0, ())
+        client.socket.sendall(b"".join(client.encode(each, 3) for each in requests))
+        assert client.receive().session_epoch == -1
+        assert [bool(one.batches) for one in client.results().values()] == [True] * 4
+
+
 @pytest.mark.parametrize("is_interrupted", [False, True])
 def test_large_request_is_applied_in_steps(is_interrupted):
     with EmbeddedBroker() as broker, Reader(broker.address) as client:
