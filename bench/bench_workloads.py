@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 _SEARCHED = ["service", "keyed"]
 _SEARCHED_SYSTEMS = ["kafka", "listener", "native"]
 _DRAIN_S, _SEARCH_WINDOW_S = 4, 5
-_STEAL_CORES_MAX, _ATTEMPTS_MAX = 0.06, 3
+_STEAL_CORES_MAX = 0.06
 _WARM_UP = Shape(1, 12, 4, 2, 4_000, 500)
 """Many small requests, so that the JVM compiles Kafka's request path early."""
 
@@ -67,7 +67,7 @@ class Runner:
     ) -> dict[str, float]:
         """Repeat a turn that lost CPU time to the hypervisor; keep the one that lost least."""
         attempts = [self._turn(label, system, shape, timing)]
-        while attempts[-1]["steal"] > _STEAL_CORES_MAX and len(attempts) < _ATTEMPTS_MAX:
+        while attempts[-1]["steal"] > _STEAL_CORES_MAX and len(attempts) < self._options.attempts:
             attempts.append(self._turn(label, system, shape, timing))
         return min(attempts, key=lambda figures: figures["steal"])
 
@@ -124,6 +124,7 @@ def _parse(arguments: list[str]) -> argparse.Namespace:
     add("--lead-in", type=float, default=2, help="seconds of load before each window")
     add("--warm", type=float, default=80, help="seconds of load on a new Kafka cluster")
     add("--rounds", type=int, default=1, help="repeats of each turn; the median is reported")
+    add("--attempts", type=int, default=3, help="tries of a turn that is disturbed by CPU steal")
     add("--search-steps", type=int, default=5, help="rates tried in each search")
     add("--strict", action="store_true", help="exit 1 if a floor is missed")
     kept = parser.add_mutually_exclusive_group().add_argument
@@ -136,7 +137,7 @@ def _parse(arguments: list[str]) -> argparse.Namespace:
         help="merge the figures into bench/results, and update the docs",
     )
     options = parser.parse_args(arguments)
-    for name in ("seconds", "lead_in", "warm", "rounds", "search_steps"):
+    for name in ("seconds", "lead_in", "warm", "rounds", "attempts", "search_steps"):
         if not 0 < getattr(options, name) < math.inf:
             parser.error(f"--{name.replace('_', '-')} must be above 0")
     try:
@@ -154,7 +155,7 @@ def _parse(arguments: list[str]) -> argparse.Namespace:
 def main(arguments: list[str]) -> int:
     """Run the suite; return an exit code."""
     options = _parse(arguments)
-    recorded = ("seconds", "lead_in", "warm", "rounds", "search_steps")
+    recorded = ("seconds", "lead_in", "warm", "rounds", "attempts", "search_steps")
     given = {name: getattr(options, name) for name in recorded}
     report = Report("workloads", title="Production workloads", options=given, seed=1)
     rounds: dict[tuple[str, str, bool], list[dict[str, float]]] = {}
