@@ -1,13 +1,26 @@
-"""Size-based rotation of the broker's log file."""
+"""Rotation of the broker's log file: by size, or by another program such as logrotate."""
 
 from __future__ import annotations
 
+import contextlib
 import io
 import logging
+import os
 from logging.handlers import RotatingFileHandler
 
 
 class _RaisingFileHandler(RotatingFileHandler):
+    def reopen_if_moved(self) -> None:
+        """Reopen the path if the file was renamed or deleted; keep the old file if that fails."""
+        if (old := self.stream) is None:  # a rotation failed, and `emit` opens the path
+            return
+        with contextlib.suppress(OSError):
+            if os.path.samestat(os.stat(self.baseFilename), os.fstat(old.fileno())):
+                return
+        with contextlib.suppress(OSError):
+            self.stream = self._open()
+            old.close()
+
     def handleError(self, record: logging.LogRecord) -> None:  # noqa: N802 - of the library
         """Raise the error, so that the writer can count the lost line."""
         del record
@@ -34,6 +47,7 @@ class RotatingLog(io.TextIOBase):
     def write(self, text: str) -> int:
         """Write one line; a line is never split across files."""
         line = text.removesuffix("\n")
+        self._handler.reopen_if_moved()
         self._handler.emit(logging.LogRecord("", logging.INFO, "", 0, line, None, None))
         return len(text)
 
