@@ -2,8 +2,8 @@
 
 Rules:
     1. The socket stays in blocking mode; timeouts are the kernel's (``SO_RCVTIMEO``), so that a
-       request costs one ``send`` and one ``recv`` and nothing else. Windows lacks ``MSG_DONTWAIT``
-       and uses Python's timeouts, where sending and receiving share one value.
+       request costs one ``send`` and one ``recv`` and nothing else. Without `DONT_WAIT`, the socket
+       uses Python's timeouts, where sending and receiving share one value.
     2. One thread at a time uses a connection: the thread borrows the connection from ``_pool``.
     3. Any interruption of a request, including Ctrl-C, closes the connection: its response could
        otherwise be mistaken for that of a later request. The next request opens a new connection.
@@ -29,6 +29,7 @@ from streambus_client._network.connection import (
 )
 from streambus_client._network.operations import OVERDUE_S, ResponseWait
 from streambus_client._network.sockets import (
+    DONT_WAIT,
     SelfClosingSocket,
     configure_socket,
     find_certificate_error,
@@ -61,7 +62,6 @@ No broker has a shorter idle timeout.
 """
 _SHORT_RESPONSE_BYTES = 4096
 _TIMEVAL = struct.Struct("ll")
-_DONT_WAIT = getattr(socket, "MSG_DONTWAIT", 0)
 
 
 class BlockingConnection:
@@ -112,7 +112,7 @@ class BlockingConnection:
         endpoint: Any = None
         try:
             endpoint = self._connect(deadline, endpoints)
-            if _DONT_WAIT:
+            if DONT_WAIT:
                 self.socket.settimeout(None)
                 self.socket.setsockopt(
                     socket.SOL_SOCKET, socket.SO_SNDTIMEO, _timeval(self._options.request_timeout_s)
@@ -236,10 +236,10 @@ class BlockingConnection:
             ConnectionLostError: the write failed; the connection is closed.
         """
         try:
-            if not _DONT_WAIT:
+            if not DONT_WAIT:
                 self._set_timeout(self._options.request_timeout_s if blocking else 0.0)
             while queued := self._queued:
-                sent = self.socket.send(queued, 0 if blocking else _DONT_WAIT)
+                sent = self.socket.send(queued, 0 if blocking else DONT_WAIT)
                 self._written_bytes += sent
                 self._queued = memoryview(queued)[sent:] if sent < len(queued) else b""
         except OSError as error:
@@ -324,7 +324,7 @@ class BlockingConnection:
             ConnectionLostError: the write failed; the connection is closed.
         """
         try:
-            if not _DONT_WAIT:  # the timeout of the last receive may be as short as 0
+            if not DONT_WAIT:  # the timeout of the last receive may be as short as 0
                 self._set_timeout(self._options.request_timeout_s)
             self.socket.sendall(frame)
         except OSError as error:
@@ -340,8 +340,8 @@ class BlockingConnection:
             ConnectionLostError: the connection ended.
         """
         try:
-            if timeout_s <= 0 and _DONT_WAIT:
-                data = self.socket.recv(self._receive_bytes, _DONT_WAIT)
+            if timeout_s <= 0 and DONT_WAIT:
+                data = self.socket.recv(self._receive_bytes, DONT_WAIT)
             else:
                 if timeout_s != self._timeout_s:
                     self._set_timeout(timeout_s)
@@ -451,7 +451,7 @@ class BlockingConnection:
 
     def _set_timeout(self, timeout_s: float) -> None:
         self._timeout_s = timeout_s
-        if not _DONT_WAIT:
+        if not DONT_WAIT:
             self.socket.settimeout(max(timeout_s, 0.0))
             return
         self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVTIMEO, _timeval(timeout_s))

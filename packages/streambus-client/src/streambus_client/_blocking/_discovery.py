@@ -8,9 +8,9 @@ from __future__ import annotations
 
 import contextlib
 import os
+import queue  # gevent may replace its classes after this import
 import threading
 import weakref
-from queue import Empty, SimpleQueue
 from typing import TYPE_CHECKING
 
 from streambus_client._network.discovery import discover_brokers, knows_few_brokers
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from streambus_client._network.operations import Operation, Session
 
 _JOIN_S = 1.0
-_running: dict[threading.Thread, SimpleQueue[None]] = {}
+_running: dict[threading.Thread, queue.SimpleQueue[None]] = {}
 
 
 class Discovery:
@@ -37,7 +37,8 @@ class Discovery:
     """
 
     def __init__(self, session: Session, run: Callable[[Operation[None]], None]) -> None:
-        stops: SimpleQueue[None] = SimpleQueue()  # unlike an event, safe in signal handlers
+        # Unlike an event, this queue is safe in signal handlers.
+        stops: queue.SimpleQueue[None] = queue.SimpleQueue()
         self._session = session
         self._stops = stops
         self._run = weakref.WeakMethod(run, lambda _: stops.put(None))
@@ -67,7 +68,7 @@ class Discovery:
     def _step(self) -> bool:
         """Wait for one interval and refresh; return False if the thread has to end."""
         changes = self._session.cluster.changes
-        with contextlib.suppress(Empty):
+        with contextlib.suppress(queue.Empty):
             self._stops.get(timeout=SMALL_CLUSTER_AGE_S_MAX)
             return False
         if (run := self._run()) is not None:

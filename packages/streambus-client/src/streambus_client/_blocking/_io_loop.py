@@ -144,7 +144,8 @@ class _Loop:
         readable = wait_readable([wakeup, *fds], 0 if -1 in fds else timeout_s)
         self._poll = None
         if wakeup in readable:
-            self._receiver.recv(4096)
+            with contextlib.suppress(OSError):  # closed by a fork, which a greenlet survives
+                self._receiver.recv(4096)
         readable.add(-1)
         return [task for task, fd in zip(self._reading, fds, strict=True) if fd in readable]
 

@@ -15,13 +15,16 @@ Rules:
 from __future__ import annotations
 
 import os
-import socket
+from typing import TYPE_CHECKING
 
 from streambus_client._clock import perf_counter
+from streambus_client._network.sockets import DONT_WAIT
+
+if TYPE_CHECKING:
+    import socket
 
 SPIN_S = 100e-6
 BACKOFF_REQUESTS = 30
-_DONT_WAIT = getattr(socket, "MSG_DONTWAIT", 0)
 
 
 class BusyPoll:
@@ -50,7 +53,7 @@ class BusyPoll:
         end_s = clock() + SPIN_S
         while True:
             try:
-                return source.recv(bytes_max, _DONT_WAIT)
+                return source.recv(bytes_max, DONT_WAIT)
             except BlockingIOError:
                 if clock() >= end_s:
                     self.skip_count = BACKOFF_REQUESTS
@@ -63,4 +66,4 @@ def may_spin() -> bool:
         cores = len(os.sched_getaffinity(0))
     else:
         cores = os.cpu_count() or 1
-    return cores > 1 and bool(_DONT_WAIT)
+    return cores > 1 and bool(DONT_WAIT)

@@ -7,12 +7,20 @@ and detect dead connections. A connection is closed if sent data remains unackno
 
 from __future__ import annotations
 
+import _socket
 import contextlib
 import os
 import socket
 
 IDLE_S, INTERVAL_S, PROBES = 30, 10, 3
 UNACKNOWLEDGED_S = 10
+
+_IS_NATIVE = issubclass(socket.socket, _socket.socket)
+DONT_WAIT = getattr(socket, "MSG_DONTWAIT", 0) if _IS_NATIVE else 0
+"""The flag for one non-blocking call, or 0 if sockets must use Python's timeouts.
+
+Windows lacks the flag. The sockets of gevent and eventlet ignore it, and the kernel's timeouts too.
+"""
 
 _ALERTS = {
     "CERTIFICATE_EXPIRED": "it has expired; on the machine with ca.key, run"
@@ -49,7 +57,8 @@ class SelfClosingSocket(socket.socket):
 
     # Use the C implementation of close. It also works if creating the socket failed, and it runs no
     # Python code, where a KeyboardInterrupt raised inside a finalizer would be ignored.
-    __del__ = socket.SocketType.close
+    if issubclass(socket.socket, socket.SocketType):  # eventlet's sockets close themselves
+        __del__ = socket.SocketType.close
 
 
 def configure_socket(connected: socket.socket) -> None:

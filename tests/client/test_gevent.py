@@ -1,0 +1,52 @@
+"""The blocking clients in a program that gevent has monkey-patched."""
+
+import subprocess
+import sys
+
+import pytest
+
+PATCH = "from gevent import monkey; monkey.patch_all()\n"
+IMPORT = "from streambus_client import Consumer, Producer, errors\n"
+IDLE = """
+import sys, time
+from streambus_client._blocking._connection import IDLE_S
+
+address, topic = sys.argv[1:]
+with Producer(address) as producer:
+    producer.submit(topic, b"a").result()
+    time.sleep(IDLE_S + 0.1)
+    producer.submit(topic, b"b").result()
+    producer.send(topic, b"c")
+with Consumer(address, topic, start="earliest") as consumer:
+    values = []
+    while len(values) < 3:
+        values += [record.value for record in consumer.poll()]
+    print(b"".join(values).decode(), consumer.poll(timeout=0.05))
+"""
+SILENT = """
+import socket
+
+with socket.create_server(("127.0.0.1", 0)) as silent:
+    address = "127.0.0.1:%d" % silent.getsockname()[1]
+    try:
+        with Producer(address, request_timeout_ms=200, delivery_timeout_ms=400) as producer:
+            producer.send("t", b"")
+    except errors.ClientError:
+        print("failed")
+"""
+
+
+def run(program, *arguments):
+    command = [sys.executable, "-c", program, *arguments]
+    result = subprocess.run(command, capture_output=True, text=True, timeout=90, check=False)
+    assert result.returncode == 0, result.stderr
+    return result.stdout
+
+
+@pytest.mark.parametrize("start", [PATCH + IMPORT, IMPORT + PATCH], ids=["early", "late"])
+def test_idle_connection_is_usable(address, new_topic, start):
+    assert run(start + IDLE, address, new_topic()) == "abc []\n"
+
+
+def test_request_to_a_silent_broker_times_out():
+    assert run(PATCH + IMPORT + SILENT) == "failed\n"
