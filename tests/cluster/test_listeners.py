@@ -53,6 +53,7 @@ def cluster(*settings):
         wait_until(lambda: len(listed(brokers[0].address)) == len(brokers))
         with Admin(brokers[0].address) as admin:
             admin.create_topic("t", partitions=len(brokers), replication_factor=len(brokers))
+        wait_until(lambda: all("t" in each.broker.node.state.topics for each in brokers))
         yield brokers
 
 
@@ -104,14 +105,13 @@ def test_kafka_responses(pair, name):
 
 
 def test_brokers_connect_to_the_inter_broker_listener(pair):
-    for each in pair:
-        connections = list(each.broker.node.server.connections)
-        used = {
-            "{}:{}".format(*e.transport.get_extra_info("sockname"))
-            for e in connections
-            if e.is_peer
-        }
-        assert used == {each.listener_addresses["peers"]}
+    def used(broker):
+        connections = list(broker.broker.node.server.connections)
+        names = (e.transport.get_extra_info("sockname") for e in connections if e.is_peer)
+        return {"{}:{}".format(*name) for name in names if name}
+
+    # The cluster may have only just formed, through the default listener.
+    wait_until(lambda: all(used(e) == {e.listener_addresses["peers"]} for e in pair), timeout_s=30)
 
 
 def test_a_broker_without_the_listener_is_omitted_and_reported():

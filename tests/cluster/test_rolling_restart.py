@@ -102,6 +102,7 @@ def test_a_host_is_restarted_maintained_and_removed_as_one(tmp_path, request, ca
         assert all(each.epoch > before for each in on_host())
 
         admin.reassign({TopicPartition(TOPIC, 0): (4, 5, 1)})
+        wait_until(lambda: set(admin.describe_topic(TOPIC).partitions[0].replicas) == {4, 5, 1})
         wait_until(lambda: not admin.describe_cluster().troubles)
         assert "would stop writes" in run("restart", "--run", "false", code=8)
         run("maintenance", "--host", "big")

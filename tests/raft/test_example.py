@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from streambus_raft.testing import StateMachineFaultError, check_state_machine
+from tests.support.ports import free_ports
 
 if TYPE_CHECKING:
     from random import Random
@@ -68,7 +69,7 @@ def example_machine() -> Any:
 def test_example_rejects_bad_requests_and_keeps_serving(tmp_path):
     module = example()
     module.make_certificate(str(tmp_path))
-    raft_port, port = module.free_ports(2)
+    raft_port, port = free_ports(2)
     lines = [
         *('["lock", "a", "ann"]', '["lock", "a", "ann", "9"]', '["lock", "a", "ann", NaN]'),
         *('["set", 1, 2]', '["set", "a", 1, [], 1]', '["drop", "a", 1]', '["get"]', '["get", []]'),

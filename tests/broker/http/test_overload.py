@@ -129,8 +129,8 @@ def test_each_request_of_a_burst_is_written_or_refused(api):
 def test_stalled_connections_get_a_status_and_make_room(api, sent):
     with ExitStack() as stack:
         # The kernel reports silence in clock ticks, so clients that connect together are evicted in
-        # any order. A second port's worth of clients replaces them all.
-        clients = [connect(api, stack, sent) for _ in range(2 * LIMIT + 4)]
+        # any order. Two more ports' worth evict the first clients and all that tie with them.
+        clients = [connect(api, stack, sent) for _ in range(3 * LIMIT + 4)]
         assert [receive(each) for each in clients[:LIMIT]] == [(503, ["1"])] * LIMIT
         assert status(api, "/health/live") == 200
         assert min(api.metric(EVICTIONS), api.metric(REFUSALS)) >= LIMIT

@@ -139,7 +139,7 @@ def test_killing_a_host_under_load_loses_nothing(tmp_path):
             hosts[lost].start("--processes", 1, "--node-id", lost, "--voters", voters)
             with Admin(addresses) as admin:
                 wait_until(lambda: len(admin.describe_cluster().members) == count + 2, pause_s=0.2)
-                assert replica_counts(admin)[lost] == PARTITIONS
+                wait_until(lambda: replica_counts(admin)[lost] == PARTITIONS, pause_s=0.2)
 
 
 def test_recover_takes_all_processes_of_a_directory(service):

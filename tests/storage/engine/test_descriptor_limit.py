@@ -1,6 +1,5 @@
 """Read-only trees stay within the descriptor limit, and still outlive their files."""
 
-import os
 import shutil
 import subprocess
 import sys
@@ -8,11 +7,13 @@ import sys
 import pytest
 
 from streambus_storage import LSMTree, Options
+from tests.support.descriptors import descriptors_in
 
 ENTRIES = {b"%03d" % number: bytes([number]) * 5000 for number in range(80)}
 OWN_TABLES = {"key_partitioner": bytes, "partition_bytes": 1, "table_bytes": 1024}
 
 
+@pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
 @pytest.mark.parametrize(
     "options", [{}, {"compaction_style": "tiered"}, {"raw_values_in_log": True}], ids=str
 )
@@ -27,12 +28,11 @@ def test_reader_keeps_few_descriptors_and_reads_removed_files(tmp_path, options)
 
     entries = list(ENTRIES.items())[:12]
     fill(entries[:6])
-    before = len(os.listdir("/dev/fd"))
     with LSMTree.open(tmp_path, options, read_only=True) as reader:
         fill(entries[6:])
         reader.catch_up()
         assert list(reader.scan()) == entries
-        assert len(os.listdir("/dev/fd")) <= before + 3
+        assert len(descriptors_in(tmp_path)) <= 3
         shutil.rmtree(tmp_path)
         fill((key, b"x" * 5000) for key, _ in entries[:6])  # other files under the same names
         assert list(reader.scan()) == entries

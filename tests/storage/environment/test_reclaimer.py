@@ -3,7 +3,6 @@
 import os
 import shutil
 import sys
-from pathlib import Path
 
 import pytest
 
@@ -11,6 +10,7 @@ from streambus_storage._env.filesystem import RealReadFile
 from streambus_storage._env.mapped_file import map_file
 from streambus_storage._env.reclaimer import FILES_MAX, STEP_BYTES, Reclaimer
 from streambus_storage.testing import SimulatedScheduler
+from tests.support.descriptors import descriptors_in
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="needs leases and /proc")
 CONTENT = b"x" * (3 * STEP_BYTES + 1)
@@ -18,9 +18,7 @@ CONTENT = b"x" * (3 * STEP_BYTES + 1)
 
 def held_sizes(folder):
     """The sizes of the folder's deleted files that this process has open for writing."""
-    links = [each for each in Path("/proc/self/fd").iterdir() if each.exists()]
-    ours = [each for each in links if each.readlink().parent == folder]
-    return [each.stat().st_size for each in ours if each.lstat().st_mode & 0o200]
+    return [each.stat().st_size for each in descriptors_in(folder) if each.lstat().st_mode & 0o200]
 
 
 def delete(path):
