@@ -10,6 +10,7 @@ import itertools
 import json
 import math
 import sys
+from functools import partial
 from typing import Any, NamedTuple
 
 from bench.cpu_model import STAGES, UNITS, Flow, Terms, used_cores, work_cores
@@ -22,6 +23,9 @@ CLIENTS = {"kafka": "listener", "native": "native"}
 """The workloads' system for each value of ``--client``."""
 _PROCESSES_MAX = 100  # of ``serve --processes``
 _DAY_S = 86_400
+_MINIMUMS = {"readers": 0, "replicas": 1, "batch_records": 1, "request_batches": 1}
+"""Inputs may be fractions, because they are averages over topics."""
+_INPUT_MAX = 1e12
 
 
 class Load(NamedTuple):
@@ -115,19 +119,24 @@ def plan(load: Load, speeds: Speeds) -> dict[str, str]:
     cores = hosts * processes * process_cores
     share_mb, held_bytes = rate / hosts / 1e6, writes * kept_bytes / hosts
     rebuild_s = held_bytes / processes / speeds.rebuild_bytes_per_s
+    rebuild = f"{rebuild_s / 3600:,.1f} h at least" if spare_hosts else "only from a backup"
     by_stage = ", ".join(f"{stage} {each:.2f}" for stage, each in stages.items())
     return {
         "hosts": f"{hosts}, for {limit}",
         "brokers": f"{hosts * processes}, with serve --processes {processes}",
         "work": f"{work:.2f} cores: {by_stage}",
         "expected CPU use": f"{used_cores(flow, speeds.costs, cores):.2f} of {cores:g} cores",
-        "each host stores": f"{held_bytes / 1e9:,.0f} GB",
+        "each host stores": _gigabytes(held_bytes),
         "each disk writes": f"{2 * writes * share_mb:,.1f} MB/s",
         "each network": f"{writes * share_mb:,.1f} MB/s in, {reads * share_mb:,.1f} MB/s out",
-        "rebuilding a host": f"{rebuild_s / 3600:,.1f} h at least",
-        "a backup grows by": f"{rate * _DAY_S / 1e9:,.0f} GB a day",
+        "rebuilding a host": rebuild,
+        "a backup grows by": f"{_gigabytes(rate * _DAY_S)} a day",
         "restoring everything": f"{kept_bytes / speeds.restore_bytes_per_s / 3600:,.1f} h at least",
     }
+
+
+def _gigabytes(size_bytes: float) -> str:
+    return f"{size_bytes / 1e9:,.0f} GB" if size_bytes >= 1e9 else "under 1 GB"
 
 
 def render_calibration(rows: list[dict[str, Any]]) -> str:
@@ -146,13 +155,18 @@ def render_calibration(rows: list[dict[str, Any]]) -> str:
     return "\n".join(lines)
 
 
-def _positive(text: str) -> float:
+def _parse_input(name: str, text: str) -> float:
+    """Parse the value of a field of `Load`."""
     try:
-        if 0 < float(text) < math.inf:
-            return float(text)
+        value = float(text)
     except ValueError:
-        pass
-    raise argparse.ArgumentTypeError(f"{text!r} is not a number above 0")
+        value = math.nan
+    least = _MINIMUMS.get(name, 1 / _INPUT_MAX)
+    if least and not 0 < value < math.inf:
+        raise argparse.ArgumentTypeError(f"{text!r} is not a number above 0")
+    if not least <= value <= _INPUT_MAX:
+        raise argparse.ArgumentTypeError(f"{text!r} is not between {least:g} and {_INPUT_MAX:g}")
+    return value
 
 
 def render_plan(arguments: list[str]) -> str:
@@ -161,8 +175,8 @@ def render_plan(arguments: list[str]) -> str:
     for name, text in _HELP.items():
         default = Load._field_defaults.get(name)
         parser.add_argument(
-            f"--{name.replace('_', '-')}", type=_positive, default=default, metavar="N",
-            required=default is None, help=f"{text} [{default or 'required'}]",
+            f"--{name.replace('_', '-')}", type=partial(_parse_input, name), default=default,
+            metavar="N", required=default is None, help=f"{text} [{default or 'required'}]",
         )  # fmt: skip
     parser.add_argument(
         "--client", choices=CLIENTS, default="kafka", help="Kafka's clients or StreamBus's [kafka]"

@@ -1,0 +1,30 @@
+"""The capacity calculator at the limits of its inputs."""
+
+import itertools
+
+import pytest
+
+from bench.capacity import Load, load_speeds, plan, render_plan
+
+
+@pytest.mark.parametrize(
+    "option",
+    ["--replicas=0.5", "--batch-records=0.1", "--readers=-1", "--disk-gb=1e-320", "--readers=1e99"],
+)
+def test_impossible_input_is_refused(option, capsys):
+    with pytest.raises(SystemExit):
+        render_plan(["--records-per-s=1", option])
+    assert "is not between" in capsys.readouterr().err
+
+
+def test_small_unreplicated_load_without_readers():
+    output = render_plan(["--records-per-s=0.1", "--readers=0", "--replicas=1"])
+    assert "only from a backup" in output
+    assert output.count("under 1 GB") == 2
+
+
+def test_processes_fit_on_their_host():
+    speeds = load_speeds("kafka")
+    for power, replicas, cores in itertools.product(range(-12, 13), (1, 2, 5), (1, 3, 64)):
+        lines = plan(Load(10**power, 100, 1, replicas=replicas, host_cores=cores), speeds)
+        assert 1 <= int(lines["brokers"].split()[-1]) <= cores
