@@ -23,7 +23,8 @@ KINDS = ["native", "native_session", "kafka", "kafka_session", "share"]
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
-    with running_cluster(tmp_path_factory.mktemp("fetch"), fetch_wait_ms_max=LONG_MS) as running:
+    settings = {"fetch_wait_ms_max": LONG_MS, "broker_timeout_ms": 20_000}  # no leader may move
+    with running_cluster(tmp_path_factory.mktemp("fetch"), **settings) as running:
         yield running
 
 
