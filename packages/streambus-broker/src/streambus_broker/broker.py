@@ -373,7 +373,7 @@ class Broker(BrokerAliases):
             wake_jobs=self.jobs.wake_all,
             on_dropped=lambda partition_ids: self.queues.on_dropped(partition_ids),
         )
-        server.steady_s = node.steady_s
+        server.steady_s, server.is_caught_up = node.steady_s, lambda: node.is_caught_up
         self.quorum = quorum = MetadataQuorum(
             node, origin, tree=self.meta_tree, gone=lambda peer: self.control.on_broker_down(peer)
         )

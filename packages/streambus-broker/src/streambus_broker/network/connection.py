@@ -30,6 +30,7 @@ from streambus_broker.network.abandonment import PendingChange
 from streambus_broker.network.detection import is_kafka
 from streambus_broker.network.memory import SMALL_BYTES, Account
 from streambus_broker.network.send_queue import SendQueue
+from streambus_broker.network.starting import refusal_to_send
 from streambus_protocol import (
     ApiKey,
     ErrorCode,
@@ -675,7 +676,7 @@ class Connection(asyncio.Protocol):
             code, detail = error.code, str(error)
             self.server.bad_requests += 1
         elif isinstance(error, RefusedError):
-            code, detail = error.code, error.detail
+            code, detail = refusal_to_send(error, is_caught_up=self.server.is_caught_up())
         else:
             code, detail = ErrorCode.INTERNAL, "internal broker error; see the broker's log"
             self.server.log_unexpected(frame.api, error)

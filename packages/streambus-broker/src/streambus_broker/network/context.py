@@ -58,6 +58,7 @@ class ServerContext(Protocol[ConnectionT, TargetT]):
     credentials: Credentials | None
     audit: AuditLog | None
     steady_s: Callable[[], float]
+    is_caught_up: Callable[[], bool]
     after_read: Callable[[], None]
     adopt_kafka_client: Callable[[ConnectionT], None]
     slice_queue: asyncio.Lock

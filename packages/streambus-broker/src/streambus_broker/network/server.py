@@ -67,6 +67,7 @@ class DataServer:
         busy_poll: Keeps the loop awake for a moment after a request.
         coalescing: Serves heartbeats in batches while there are many.
         steady_s: A clock that advances even while the event loop is blocked.
+        is_caught_up: Whether the broker has loaded the current metadata since its start.
         after_read: Called when the requests of one read are served.
         adopt_kafka_client: Called with a connection whose first frame is a Kafka request.
         may_import: Whether a caller is authorized to import batches.
@@ -90,6 +91,7 @@ class DataServer:
         self.access_version = 0
         self.uses_fast_paths = True
         self.complete_fetches: Callable[[list[Any]], None] = list.clear
+        self.is_caught_up: Callable[[], bool] = lambda: True
         self.after_read: Callable[[], None] = lambda: None
         self.adopt_kafka_client: Callable[[Connection], None] = self._refuse_kafka_client
         self.on_closed: list[Callable[[Connection], None]] = []

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING
 
 from streambus_broker.errors import RefusedError
 from streambus_broker.network.connection import NEVER_TICK
+from streambus_broker.network.starting import starting_error
 from streambus_broker.security.attempts import LoginRateLimiter
 from streambus_broker.security.loader import load_token_verifier
 from streambus_broker.security.login import (
@@ -58,6 +59,7 @@ class _PendingLogin(NamedTuple):
     login: Login
     users: Users
     mechanism: str
+    was_caught_up: bool
 
 
 class LoginResponse(NamedTuple):
@@ -133,6 +135,8 @@ class Authenticator:
             return LoginResponse(found.reply, lifetime_ms)
         except SaslError as error:
             await self.handle_failure(connection.address, str(error))
+            if pending is not None and not pending.was_caught_up:
+                raise starting_error(str(error)) from None
             raise RefusedError(ErrorCode.NOT_AUTHENTICATED, str(error)) from None
         finally:
             connection.is_verifying_login = False
@@ -152,6 +156,7 @@ class Authenticator:
             return None
         self._check_rate(address)
         scheme, _, text = header.partition(" ")
+        was_caught_up = self._node.is_caught_up
         try:
             if scheme.lower() == "bearer":
                 mechanism, message = OAUTHBEARER, write_bearer(text.strip())
@@ -165,6 +170,8 @@ class Authenticator:
         except (ValueError, SaslError) as error:
             problem = str(error) if isinstance(error, SaslError) else "invalid Authorization header"
             await self.handle_failure(address, problem)
+            if not was_caught_up:
+                raise starting_error(problem) from None
             return None
         return Principal(server.credentials.principal.domain, USER, result.user)
 
@@ -180,7 +187,7 @@ class Authenticator:
         nonce = f"{self._node.random.getrandbits(192):048x}"
         users = self._node.state.users
         login = begin_login(mechanism, Verifiers(users, self._verify_token), channel, nonce)
-        return _PendingLogin(login, users, mechanism)
+        return _PendingLogin(login, users, mechanism, self._node.is_caught_up)
 
     async def _verify_login(self, check: BlockingStep) -> AuthResult:
         """Run a slow login check in a thread."""

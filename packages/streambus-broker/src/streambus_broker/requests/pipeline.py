@@ -34,6 +34,7 @@ from streambus_broker.network.calls import (
     encode_incrementally,
 )
 from streambus_broker.network.connection import ApiStats, Route
+from streambus_broker.network.starting import refusal_to_send
 from streambus_broker.requests.meters import BYTES_IN, CHANGES, MUTATING_APIS, MUTATIONS
 from streambus_protocol import (
     ACKS_NONE,
@@ -512,7 +513,8 @@ class Pipeline:
             )
             deferred.respond(response)
         except RefusedError as error:
-            deferred.respond_error(error.code, error.detail)
+            is_caught_up = self._server.is_caught_up()
+            deferred.respond_error(*refusal_to_send(error, is_caught_up=is_caught_up))
         except ProtocolError as error:
             deferred.respond_error(error.code, str(error))
         except UncertainError as error:
