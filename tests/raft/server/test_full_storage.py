@@ -46,6 +46,11 @@ def stands_still(server: RaftServer) -> bool:
     return server.metrics().full is not None
 
 
+def is_replicated(leader: RaftServer) -> bool:
+    status = leader.metrics().status
+    return all(each.match == status.last for each in status.members.values())
+
+
 @pytest.mark.parametrize("backend", BACKENDS)
 def test_leader_with_full_disk_steps_down_and_recovers(backend: str) -> None:
     async def test() -> None:
@@ -110,6 +115,8 @@ def test_nothing_is_lost_if_all_disks_are_full() -> None:
             disks = await started(cluster)
             leader = await cluster.leader()
             await leader.propose(put("a", 1))
+            # A follower that is still being probed would not be sent the next entry.
+            await until(lambda: is_replicated(leader))
             for disk in disks.values():
                 disk.full = True
             with pytest.raises(ProposalUnknownError):
