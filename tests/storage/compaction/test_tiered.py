@@ -201,6 +201,7 @@ def test_writes_and_flushes_during_merges_match_the_model(seed):
         while left:
             write()
             if draw.random() < 0.05:
+                tree.set_short_lived(first_byte(name) for name, _ in list(model.scan())[:seed])
                 tree.flush()
                 wait(world, 1)
                 assert list(tree.scan(reverse=True)) == list(model.scan(reverse=True))

@@ -505,6 +505,24 @@ class LSMTree(Mapping, Prefixable["TreeView"], DurabilityMixin, TreeAliases):
         finally:  # purging earlier deletes may make room for the flush
             self._compactor.purge()
 
+    def set_short_lived(self, prefixes: Iterable[bytes]) -> None:
+        """Name the partitions whose later range deletes must free their space within minutes.
+
+        A tiered tree writes them to separate tables, and rewrites a table two minutes after a
+        quarter of its short-lived bytes was deleted. A leveled tree ignores them. Each call
+        replaces the set, which is not stored.
+
+        Args:
+            prefixes: The partitions, as `Options.key_partitioner` returns them.
+
+        Raises:
+            InvalidTypeError: A prefix is not `bytes`; the set is unchanged.
+        """
+        given = list(prefixes)
+        if not all(type(prefix) is bytes for prefix in given):
+            raise InvalidTypeError("each prefix of a short-lived partition must be bytes")
+        self._store.short_lived = frozenset(given)
+
     def pause_compaction(self) -> None:
         """Start no new compaction until `resume_compaction`. A running compaction completes."""
         self._store.check_writable()

@@ -210,9 +210,8 @@ class Flusher:
         with store.write_lock:
             order_snapshot = memtable.order.snapshot(is_last=True)
         sizes = memtable_sizes(memtable, order_snapshot, store.options, pacer.tick)
-        layout = Layout(
-            store.current_state().tables.version.extent_index(), sizes, memtable.last_sequence
-        )
+        others = store.current_state().tables.version.extent_index()
+        layout = Layout(others, sizes, store.short_lived, memtable.last_sequence)
         return TieredBuilder(store.options, layout, store.new_table_path, pacer.tick)
 
     def _submit_next_job(self) -> None:

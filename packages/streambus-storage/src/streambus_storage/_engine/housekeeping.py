@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING
 from streambus_storage._env.os_errors import clear_tracebacks
 from streambus_storage._manifest.version import VersionEdit
 from streambus_storage._memtable.range_tombstones import RangeTombstones, flatten, union
-from streambus_storage._tiered.garbage import frees_space
+from streambus_storage._tiered.garbage import SHORT_LIVED_FLUSH_SECONDS, deletes_in, frees_space
 from streambus_storage.errors import DiskFullError, StorageError
 
 if TYPE_CHECKING:
@@ -165,6 +165,10 @@ class Housekeeper:
         self._swept_sequence = newest
         if self._purge_enabled and self._is_flush_worthwhile():
             self._flush_within(SWEEP_SECONDS)
+        elif deletes_in(
+            store.short_lived, store.current_state().active.range_tombstones, store.options
+        ):
+            self._flush_within(SHORT_LIVED_FLUSH_SECONDS)
 
     def _newest_range_delete(self) -> int:
         """Return the sequence number of the newest range delete in a memtable, or 0."""

@@ -146,6 +146,8 @@ class Store:
         self.directory = directory
         self.options = options
         self.is_tiered = options.compaction_style == TIERED
+        self.short_lived: frozenset[bytes] = frozenset()  # partition prefixes
+        self.reclaimable_bytes = 0  # the latest estimate of tiered compaction
         self.order_lock = threading.Lock()
         self.file_system = options.file_system
         self.scheduler = options.scheduler or ThreadScheduler()

@@ -175,7 +175,8 @@ class TieredCompactor:
         if is_requested := self.is_purge_requested:  # read before the version, to see all deletes
             self.is_purge_requested = False
         version, now = self._version(), self._store.scheduler.now()
-        self._schedule.update(version, now, self._new_pacer().tick)
+        self._schedule.update(version, self._store.short_lived, now, self._new_pacer().tick)
+        self._store.reclaimable_bytes = self._schedule.reclaimable_bytes
         if is_requested:
             self._schedule.make_due(now)
         plan = self._choose(version)
@@ -247,7 +248,7 @@ class TieredCompactor:
         store, pacer = self._store, self._new_pacer()
         removed = [table.number for table in plan.inputs]
         sizes = partition_sizes(plan.inputs, self._partitioner, pacer.tick)
-        layout = Layout(others, sizes, version.sequence, plan.tier, len(numbers))
+        layout = Layout(others, sizes, store.short_lived, version.sequence, plan.tier, len(numbers))
         paths = ((number, table_path(store.directory, number)) for number in numbers)
         with new_tables(
             store,

@@ -71,6 +71,8 @@ class TreeStats:
         background_error: The last error of a flush or a compaction; None if that work has succeeded
             since.
         failure: Why the tree permanently rejects writes, or None.
+        reclaimable_bytes: Tiered only: an estimate of the table bytes that flushed range deletes
+            hide, and that `LSMTree.purge` would free.
     """
 
     levels: list[LevelStats]
@@ -106,6 +108,7 @@ class TreeStats:
     cache_misses: int
     background_error: str | None = field(default=None)
     failure: str | None = field(default=None)
+    reclaimable_bytes: int = 0
 
 
 def collect_stats(store: Store) -> TreeStats:
@@ -171,4 +174,5 @@ def collect_stats(store: Store) -> TreeStats:
         cache_misses=store.cache.misses,
         background_error=str(store.background_error) if store.background_error else None,
         failure=str(store.failure) if store.failure else None,
+        reclaimable_bytes=store.reclaimable_bytes,
     )

@@ -5,6 +5,7 @@ Entries with different lifetimes go to different files, so that rewriting one ki
 - Updates: keys inside an extent of another table. Only they can hide older entries, so tombstones
   elsewhere are dropped.
 - Minor partitions, which are far smaller than the typical one: metadata and slow logs.
+- Short-lived partitions; see `LSMTree.set_short_lived`.
 - All other entries.
 
 An extent is a key range that a table occupies. It never crosses a partition boundary or the start
@@ -39,7 +40,7 @@ if TYPE_CHECKING:
     from streambus_storage._memtable.memtable import MemTable
     from streambus_storage._options import Options
 
-STREAMS = _UPDATES, _MINOR, _MAIN = range(3)
+STREAMS = _UPDATES, _MINOR, _SHORT_LIVED, _MAIN = range(4)
 
 MINOR_RATIO = 32
 """The size ratio below which a partition counts as minor, and is written to separate tables.
@@ -55,6 +56,7 @@ class Layout(NamedTuple):
     Attributes:
         others: The existing tables that the new tables do not replace.
         sizes: The expected bytes of each partition.
+        short_lived: The prefixes of the short-lived partitions.
         clean: The value of `TableMeta.clean` for the new tables.
         tier: The value of `Extents.tier` for the new tables.
         tables_max: The most tables to write; the last ones grow as needed.
@@ -62,6 +64,7 @@ class Layout(NamedTuple):
 
     others: Sublevels
     sizes: Mapping[bytes, int]
+    short_lived: frozenset[bytes]
     clean: int
     tier: int = 0
     tables_max: int = sys.maxsize
@@ -164,7 +167,8 @@ class TieredBuilder:
 
     def _begin_extent(self, prefix: bytes, key: bytes) -> None:
         is_update, self._extent_limit = self._layout.others.region(key)
-        self._stream = _UPDATES if is_update else _MINOR if prefix in self._minor else _MAIN
+        major = _SHORT_LIVED if prefix in self._layout.short_lived else _MAIN
+        self._stream = _UPDATES if is_update else _MINOR if prefix in self._minor else major
         self._prefix, self._extent_open = prefix, False
 
     def _append(self, keys: list[bytes], values: list[Any]) -> None:

@@ -1,7 +1,8 @@
 """Finds the tables that hold deleted or overwritten entries, and decides when each is purged.
 
 A table is purged after `PURGE_DELAY_SECONDS` if it holds a deleted partition, or if half of it is
-garbage and the rest is not about to expire. Any other garbage is purged after half of
+garbage and the rest is not about to expire. It is purged after `SHORT_LIVED_PURGE_SECONDS` if a
+quarter of its short-lived bytes is deleted. Any other garbage is purged after half of
 `purge_seconds`, because the delete may already have been in the memtable for the other half. The
 age of garbage is not stored, so garbage found when a tree is opened is treated as old. This module
 does no I/O.
@@ -13,7 +14,8 @@ from collections import Counter
 from typing import TYPE_CHECKING, NamedTuple
 
 from streambus_storage._keys import prefix_stop
-from streambus_storage._memtable.range_tombstones import flatten
+from streambus_storage._memtable.range_tombstones import RangeTombstones, flatten
+from streambus_storage._tiered.inputs import partition_sizes
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -21,7 +23,7 @@ if TYPE_CHECKING:
     from streambus_storage._manifest.sublevels import Sublevels
     from streambus_storage._manifest.version import TableMeta, Version
     from streambus_storage._memtable.memtable import MemTable
-    from streambus_storage._memtable.range_tombstones import Range, RangeTombstones
+    from streambus_storage._memtable.range_tombstones import Range
     from streambus_storage._options import Options
 
 PURGE_DELAY_SECONDS = 1.0
@@ -29,6 +31,22 @@ PURGE_DELAY_SECONDS = 1.0
 
 Deletes come in bursts. Waiting lets one merge handle the whole burst, or makes the merge
 unnecessary.
+"""
+
+SHORT_LIVED_FLUSH_SECONDS = 30.0
+"""The longest time that a range delete in a short-lived partition waits for its flush."""
+
+SHORT_LIVED_PURGE_SECONDS = 90.0
+"""Delay between that flush and the rewrite.
+
+Retention that runs every minute often deletes the rest of the table meanwhile.
+"""
+
+SHORT_LIVED_GARBAGE_SHARE = 0.25
+"""The deleted share of a table's short-lived bytes from which the table is rewritten early.
+
+Those partitions then take at most 4/3 of their size, and freeing a byte copies at most three of
+their bytes. Other partitions in the table are copied once, because the rewrite separates them.
 """
 
 EXPIRING_RATIO = 16
@@ -90,6 +108,15 @@ def deletes_partition(start: bytes, stop: bytes, options: Options) -> bool:
     return not start or (options.key_partitioner(start) == start and prefix_stop(start) <= stop)
 
 
+def deletes_in(
+    prefixes: frozenset[bytes], tombstones: RangeTombstones, options: Options
+) -> RangeTombstones:
+    """Return the range deletes that start in the partitions with the given prefixes."""
+    if not prefixes or (partitioner := options.key_partitioner) is None:
+        return RangeTombstones()
+    return RangeTombstones(row for row in tombstones if row[0] and partitioner(row[0]) in prefixes)
+
+
 def frees_space(memtable: MemTable, version: Version, options: Options) -> bool:
     """Report whether a memtable's range deletes justify flushing it before it is full."""
     tombstones = memtable.range_tombstones
@@ -143,12 +170,25 @@ class PurgeSchedule:
         self._sequence_at_open = sequence_at_open
         self._sequence = -1  # the sequence number of the last version examined
         self._known: set[int] = set()
-        self._deleted_bytes: dict[int, float] = {}  # a cache, by table number
+        self._deleted_bytes: dict[int, float] = {}  # by table number
 
-    def update(self, version: Version, now: float, tick: Callable[[int], None]) -> None:
+    @property
+    def reclaimable_bytes(self) -> int:
+        """An estimate of the bytes that range deletes hid in the tables at the last `update`."""
+        return round(sum(self._deleted_bytes.values()))
+
+    def update(
+        self,
+        version: Version,
+        short_lived: frozenset[bytes],
+        now: float,
+        tick: Callable[[int], None],
+    ) -> None:
         """Bring `deadlines` up to date; ``tick`` is called between small pieces of work."""
         options, sublevels = self._options, version.extent_index()
+        assert options.key_partitioner is not None
         tables = sublevels.tables
+        short_lived_holes = deletes_in(short_lived, version.holes, options)
         late = now + options.purge_seconds / 2
         soon = min(late, now + PURGE_DELAY_SECONDS)
         if self._sequence < self._sequence_at_open:
@@ -156,11 +196,19 @@ class PurgeSchedule:
         self.deadlines = {number: due for number, due in self.deadlines.items() if number in tables}
         self._deleted_bytes = {n: size for n, size in self._deleted_bytes.items() if n in tables}
         for number, is_urgent in self._newly_deleted(version, tick).items():
-            self._deleted_bytes.pop(number, None)
             table = tables[number]
-            deleted = None if is_urgent else estimate_garbage(table, version.holes)
+            deleted = estimate_garbage(table, version.holes)
+            self._deleted_bytes[number] = deleted.size if deleted else 0
             can_wait = deleted is not None and not deleted.is_worth_purging(table, options)
-            self._schedule(number, late if can_wait else soon)
+            self._schedule(number, late if can_wait and not is_urgent else soon)
+            due = now + SHORT_LIVED_PURGE_SECONDS
+            if due < self.deadlines[number] and (
+                deleted := estimate_garbage(table, short_lived_holes)
+            ):
+                sizes = partition_sizes([table], options.key_partitioner, tick)
+                total = sum(size for prefix, size in sizes.items() if prefix in short_lived)
+                if deleted.size >= SHORT_LIVED_GARBAGE_SHARE * total:
+                    self._schedule(number, due)
             tick(0)
         for number, size in estimate_overwritten(sublevels).items():
             threshold = max(tables[number].data_bytes / 2, options.table_bytes / OVERWRITTEN_RATIO)
