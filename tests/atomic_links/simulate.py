@@ -9,6 +9,7 @@ import asyncio
 import contextlib
 import itertools
 import logging
+from types import MappingProxyType
 
 from streambus_client import AsyncConsumer, AsyncProducer, TopicPartition
 from streambus_client.errors import ClientError
@@ -23,9 +24,11 @@ PARTITIONS = {TOPIC: 3, TABLE: 1, INPUT: 1, OUTPUT: 1}
 class Scenario:
     """One seed; ``duration_s`` is the time of faults in each phase."""
 
+    settings = MappingProxyType({"retention_check_ms": 1000})
+
     def __init__(self, seed, duration_s, *, keep_trace=False):
-        self._east = Site(seed, retention_check_ms=1000)
-        self._west = Site(beside=self._east, retention_check_ms=1000)
+        self._east = Site(seed, **self.settings)
+        self._west = Site(beside=self._east, **self.settings)
         self.simulation = self._east.simulation
         self.simulation.keep_trace = keep_trace
         self._random = self.simulation.random

@@ -79,12 +79,13 @@ class _Relay(BaseHTTPRequestHandler):
         for name, value in answer.getheaders():
             if name.lower() not in ("connection", "content-length", "transfer-encoding"):
                 self.send_header(name, value)
-        self.send_header("content-length", str(len(content)))
+        size = answer.getheader("content-length", "0") if self.command == "HEAD" else len(content)
+        self.send_header("content-length", str(size))
         with suppress(ConnectionError):
             self.end_headers()
             self.wfile.write(content[: len(content) // 2] if fault == "answer torn" else content)
 
-    do_GET = do_PUT = do_POST = do_DELETE = _relay  # noqa: N815 - the names that the server calls
+    do_GET = do_HEAD = do_PUT = do_POST = do_DELETE = _relay  # noqa: N815 - the names that the server calls
 
 
 @contextmanager

@@ -29,9 +29,8 @@ def _program():
     return program
 
 
-@contextmanager
-def seaweedfs(folder):
-    """Run a server whose bucket "bucket" is writable; yield its S3 port."""
+def _command(folder):
+    """Configure a server in a folder; return its command and its S3 port."""
     identities = [
         {"name": key, "credentials": [{"accessKey": key, "secretKey": "x"}], "actions": actions}
         for key, actions in _ACTIONS.items()
@@ -45,19 +44,43 @@ def seaweedfs(folder):
     flags = dict(zip(names, free_ports(len(names)), strict=True)) | {
         "ip": "127.0.0.1", "ip.bind": "127.0.0.1", "s3.ip.bind": "127.0.0.1", "dir": folder,
         "master.telemetry": "false", "master.peers": "none", "master.volumeSizeLimitMB": 64,
-        "volume.max": 32, "s3": "true", "s3.config": "s3.json", "s3.port.iceberg": 0,
+        "volume.max": 512, "s3": "true", "s3.config": "s3.json", "s3.port.iceberg": 0,
         "s3.localSocket": "s3.sock", "filer.localSocket": "filer.sock",
     }  # fmt: skip
     command = [_program(), "server", *(f"-{name}={value}" for name, value in flags.items())]
-    with (
-        (folder / "log").open("wb") as log,
-        subprocess.Popen(command, cwd=folder, env={}, stdout=log, stderr=log) as process,
-    ):
-        try:
-            _create_bucket(flags["s3.port"], process)
-            yield flags["s3.port"]
-        finally:
-            process.kill()
+    return command, flags["s3.port"]
+
+
+class SeaweedFS:
+    """A server that can be killed, and started again on its data and its S3 ``port``."""
+
+    def __init__(self, folder):
+        self._folder, self._process = folder, None
+        self._command, self.port = _command(folder)
+
+    def start(self):
+        """Start the server, and wait until its bucket "bucket" is writable."""
+        with (self._folder / "log").open("ab") as log:
+            self._process = subprocess.Popen(
+                self._command, cwd=self._folder, env={}, stdout=log, stderr=log
+            )
+        _create_bucket(self.port, self._process)
+
+    def kill(self):
+        if self._process is not None:
+            self._process.kill()
+            self._process.wait()
+
+
+@contextmanager
+def seaweedfs(folder):
+    """Run a server whose bucket "bucket" is writable; yield its S3 port."""
+    server = SeaweedFS(folder)
+    try:
+        server.start()
+        yield server.port
+    finally:
+        server.kill()
 
 
 def _create_bucket(port, process):

@@ -19,6 +19,8 @@ LATER = {
     "starlette",
     "streambus_broker.http.app",
     "streambus_broker.kafka.connection",
+    "streambus_broker.remote",
+    "streambus_broker.tiering.service",
     "streambus_client._aio",  # of the client, only its errors and input readers are needed
     "streambus_client._blocking",
     "streambus_client._options",

@@ -43,9 +43,18 @@ class SmallDisk:
         self._image = directory.with_suffix(".img")
         self._filler = directory / "filler"
         directory.mkdir(parents=True)
-        with self._image.open("wb") as image:
-            image.truncate(size_bytes)
         self._witness = directory / "never-synced"
+        self._size_bytes = size_bytes
+        self._create()
+
+    def replace(self) -> None:
+        """Exchange the idle disk for an empty one."""
+        self.close()
+        self._create()
+
+    def _create(self) -> None:
+        with self._image.open("wb") as image:
+            image.truncate(self._size_bytes)
         subprocess.run(["mkfs.ext4", "-q", "-F", "-m", "0", str(self._image)], check=True)
         self._mount()
 

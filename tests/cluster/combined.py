@@ -36,7 +36,7 @@ _SINGLE = replace(
 
 
 @contextlib.contextmanager
-def _scaled_down():
+def scaled_down():
     """Fit the number of coordinators, which is no setting, to a run of a few seconds."""
     _set_coordinator_count(2)
     try:
@@ -73,7 +73,7 @@ class CombinedScenario(Scenario):
             host.flags["backup_interval_ms"] = 500
 
     def run(self):
-        with _scaled_down():
+        with scaled_down():
             outcome = super().run()
         work = outcome.work = self._work
         work.update(f"transactions {each}" for each in self.transactions.outcomes.values())

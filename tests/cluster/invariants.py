@@ -27,7 +27,13 @@ import asyncio
 import contextlib
 from typing import TYPE_CHECKING
 
-from streambus_broker.log.keys import TOTALS_BYTES, partition_of, partition_prefix
+from streambus_broker.log.keys import (
+    TOTALS_BYTES,
+    decode_log_start,
+    log_start_key,
+    partition_of,
+    partition_prefix,
+)
 from streambus_protocol import read_batch_header
 from streambus_storage import LSMTree, NotATreeError, Options, StorageError
 from streambus_storage.testing import SimulatedScheduler, random_source
@@ -39,6 +45,8 @@ from tests.support.clients import TOPIC
 from tests.support.history import CheckFailedError
 
 if TYPE_CHECKING:
+    from collections.abc import Iterable
+
     from streambus_broker.controller.records import PartitionRecord
     from streambus_broker.log.partition import PartitionLog
     from streambus_broker.partitions.node import Node
@@ -225,7 +233,7 @@ class InvariantChecker:
         stored = replica.stored
         end = stored.log.next_offset
         starts = stored.epochs.starts
-        empty = end == stored.log.log_start_offset  # an empty log's epoch is for future records
+        empty = end == stored.log.local_start_offset  # an empty log's epoch is for future records
         epoch = -1 if empty or not starts else starts[-1]
         batch = stored.producers.last_offset
         in_memory = stored.store.tail.end_offset(replica.partition_id) - 1
@@ -268,7 +276,7 @@ class InvariantChecker:
         for host in self._hosts.all:
             if _is_disk_intact(host):
                 try:
-                    ends[host.node_id] = _durable_ends(host)
+                    ends[host.node_id] = _durable_ends(host, self._newest.values())
                 except StorageError:
                     if not host.failing:  # a sync that fails may leave anything behind
                         raise
@@ -344,7 +352,7 @@ def _check_synced_offset(
         )
 
 
-def _durable_ends(host: Host) -> dict[int, int]:
+def _durable_ends(host: Host, records: Iterable[PartitionRecord]) -> dict[int, int]:
     """By partition id, where the logs on a disk would end after a loss of power now."""
     disk = host.disk.power_cut(_UNUSED_RNG, "drop")
     if not disk.exists("/broker/data"):
@@ -362,6 +370,9 @@ def _durable_ends(host: Host) -> dict[int, int]:
     except NotATreeError:
         return {}
     with tree:
+        for record in records:  # a log without batches ends at its start
+            if (mark := tree.get(log_start_key(record.partition_id))) is not None:
+                ends[record.partition_id] = decode_log_start(mark).log_start_offset
         partition_id = 0
         while True:
             with contextlib.closing(tree.scan(partition_prefix(partition_id + 1))) as scan:

@@ -40,7 +40,7 @@ def check_followers(hosts: Hosts, host: Host, replica: Replica) -> None:
             continue
         theirs = held.stored
         end = min(progress.fetch_offset, theirs.log.next_offset, mine.log.next_offset)
-        begin = max(mine.log.log_start_offset, theirs.log.log_start_offset)
+        begin = max(mine.log.local_start_offset, theirs.log.local_start_offset)
         if begin < end and not _epochs_match(mine.epochs, theirs.epochs, begin, end):
             raise CheckFailedError(
                 f"broker {host.node_id} takes the log of broker {follower} for a beginning of its"

@@ -232,8 +232,8 @@ _COMMIT = [
         "recovered-is-committed",
         "partitions.replica_log",
         "ReplicaLog.recover",
-        "log.high_watermark = max(log.earliest_offset, min(watermark, log.next_offset))",
-        "log.high_watermark = max(log.earliest_offset, log.next_offset)",
+        "log.high_watermark = max(start, min(watermark, log.next_offset))",
+        "log.high_watermark = max(start, log.next_offset)",
         "what is found after a restart counts as committed",
     ),
     Mutant(

@@ -61,6 +61,7 @@ class Scenario:
     """
 
     topics = 1
+    nemesis = Nemesis
 
     def __init__(
         self,
@@ -99,7 +100,7 @@ class Scenario:
     async def _script(self) -> list[list[bytes]]:
         clients, shape = self.clients, self.shape
         process = self.simulation.process("clients", CLIENTS)
-        nemesis = Nemesis(self.simulation, self.hosts, shape, clients, process, self.watch)
+        nemesis = self.nemesis(self.simulation, self.hosts, shape, clients, process, self.watch)
         for host in self.hosts.all:
             self.hosts.start(host)
         watching = asyncio.create_task(self.watch.run())
@@ -111,6 +112,7 @@ class Scenario:
         tasks = [process.start(clients.produce, *each) for each in enumerate(shape.writers)]
         tasks += [process.start(self._consume, *each) for each in enumerate(shape.client_racks)]
         tasks.append(process.start(clients.watch_ends, 0.3))
+        tasks += map(process.start, self._more_clients())
         for task in tasks:
             task.add_done_callback(report)
         await nemesis.run()
@@ -127,6 +129,9 @@ class Scenario:
             host.process.kill()  # graceful shutdown is tested as a separate fault
         await asyncio.sleep(0)
         return logs
+
+    def _more_clients(self) -> list[Any]:
+        return []
 
     async def _consume(self, number: int, rack: str | None) -> None:
         # It comes back to the leader now and then, as others do after some minutes.
@@ -194,6 +199,9 @@ class Scenario:
                 self.hosts.start(host)
                 await asyncio.sleep(1.0)
                 await self._wait_converged(self.topics)
+        await self._compare_replicas()
+
+    async def _compare_replicas(self) -> None:
         images: dict[int, bytes] = {}
         for host in self.hosts.all:
             for replica in self._replicas(host):
@@ -222,10 +230,10 @@ class Scenario:
     def _image(host: Host, replica: Replica) -> bytes:
         assert host.node is not None
         log = replica.stored.log
-        if log.log_start_offset == log.next_offset:
+        if log.local_start_offset == log.next_offset:
             return b""
         end = log.next_offset
-        return host.node.store.read(log, log.log_start_offset, 1 << 30, stop_offset=end)
+        return host.node.store.read(log, log.local_start_offset, 1 << 30, stop_offset=end)
 
 
 def report(task: asyncio.Task[Any]) -> None:

@@ -2,6 +2,8 @@
 
 ``--combined`` adds transactions, compaction, a link and a backup, and concentrates on disk faults.
 
+``--tiered`` moves the records to an object store that fails, too.
+
 ``--progress`` keeps its faults in place, and checks that the clients finish their work anyway.
 
 ``--steady`` has each seed run for two virtual minutes under a load of about 200 operations a
@@ -17,6 +19,7 @@ from tests.cluster.combined import CombinedScenario
 from tests.cluster.progress import ProgressScenario
 from tests.cluster.scenario import Scenario
 from tests.cluster.shape import steady
+from tests.cluster.tiered import TieredScenario
 from tests.support.seeds import simulate
 
 
@@ -25,6 +28,9 @@ def main(arguments: list[str]) -> int:
     if "--combined" in arguments:
         rest = [each for each in arguments if each != "--combined"]
         return simulate("cluster --combined", CombinedScenario, None, rest)
+    if "--tiered" in arguments:
+        rest = [each for each in arguments if each != "--tiered"]
+        return simulate("cluster --tiered", TieredScenario, None, rest)
     if "--progress" in arguments:
         rest = [each for each in arguments if each != "--progress"]
         return simulate("cluster --progress", ProgressScenario, None, rest)

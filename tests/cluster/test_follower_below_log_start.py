@@ -46,6 +46,6 @@ def test_follower_continues_after_its_next_records_are_deleted() -> None:
             node.store.advance_log_start(log, log.high_watermark)
             await cluster.until(lambda: len(replica.record.in_sync) == 3, "it is in sync", 10.0)
             assert follower.node is not None
-            assert follower.node.logs["t", 0].log_start_offset == 20
+            assert follower.node.logs["t", 0].local_start_offset == 20
 
     cluster.run(script)

@@ -148,7 +148,7 @@ def in_step(cluster: ScriptedCluster) -> bool:
     nodes = [host.node for host in cluster.hosts.all]
     return (
         None not in found
-        and len({(one.log.log_start_offset, one.log.next_offset) for one in found if one}) == 1
+        and len({(one.log.local_start_offset, one.log.next_offset) for one in found if one}) == 1
         and all(
             node is not None and len(node.state.topics["copy"].partitions[0].in_sync) == 3
             for node in nodes

@@ -5,6 +5,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from streambus_client import Admin, Producer, Security
+from streambus_client.errors import BrokerUnavailableError
 from streambus_protocol import (
     ErrorCode,
     FetchPartition,
@@ -12,9 +13,13 @@ from streambus_protocol import (
     QueueFetchRequest,
     QueuePartition,
 )
+from streambus_protocol.kafka.messages.sasl_authenticate import SaslAuthenticateRequest
+from streambus_protocol.kafka.messages.sasl_handshake import SaslHandshakeRequest
+from streambus_protocol.sasl import PLAIN, write_plain
 from tests.broker.raw import RawClient
 from tests.broker.secured import Certificates
 from tests.cluster.conftest import Cluster
+from tests.support.kafka_client import KafkaClient
 from tests.support.ports import free_ports
 from tests.support.waiting import wait_until
 
@@ -48,6 +53,8 @@ def test_refusals_are_retriable_until_the_metadata_is_loaded(cluster, tmp_path):
     cluster.start(1, configs[1])  # without a quorum, it cannot catch up
     assert error_of(root, QUEUE_FETCH).retriable  # it knows no cluster level
     assert error_of(bob, FETCH).retriable  # nor grants
+    with Admin(address, security=bob) as admin, pytest.raises(BrokerUnavailableError):
+        admin.check_permission("read", "t")
     start_others()
     with Admin(cluster.bootstrap, security=root) as admin:
         admin.create_topic("t")
@@ -61,6 +68,10 @@ def test_refusals_are_retriable_until_the_metadata_is_loaded(cluster, tmp_path):
     with Producer(address, security=alice) as producer, ThreadPoolExecutor() as pool:
         sent = pool.submit(producer.send, "t", b"v")
         wait_until(lambda: cluster.broker(1).node.server.logins.get("refused"))
+        with KafkaClient(address, alice.context()) as kafka:
+            assert kafka.ask(SaslHandshakeRequest(PLAIN), 1).error_code == 0
+            kafka.send(SaslAuthenticateRequest(write_plain("alice", PASSWORD)), 2)
+            assert kafka.socket.recv(1) == b""
         start_others()
         assert sent.result().offset == 0
     assert error_of(bob, FETCH) == ErrorCode.NOT_ALLOWED

@@ -309,7 +309,7 @@ class GroupScenario:
                             f"broker {other.node_id} has {stored}, coordinator"
                             f" {node.config.node_id} knows {known}"
                         )
-                    self.cut += log.log_start_offset > 0
+                    self.cut += log.local_start_offset > 0
                     self._compare_follower(other, coordinator.replica.partition, known)
         if led < self.pace.coordinators:
             raise CheckFailedError(f"only {led} partitions have a coordinator")
@@ -543,7 +543,7 @@ class GroupScenario:
 
 def _replay_log(node: Node, log: PartitionLog) -> Shard:
     """The state that a replica's log makes."""
-    shard, offset = Shard(), log.log_start_offset
+    shard, offset = Shard(), log.local_start_offset
     if offset < log.next_offset:
         data = node.store.read(log, offset, 1 << 30, stop_offset=log.next_offset)
         for _, view in iterate_batches(data):

@@ -40,7 +40,7 @@ def test_log_start_offset_advances(monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(shard, "REFRESH_RATIO", 0)
         assert broker.broker is not None
         log = broker.broker.node.logs[COORDINATION_TOPIC, 0]
-        wait_until(lambda: log.log_start_offset, "a shorter log", 20)
+        wait_until(lambda: log.local_start_offset, "a shorter log", 20)
 
 
 def test_a_group_that_cannot_be_stored_is_refused() -> None:

@@ -10,6 +10,7 @@ import asyncio
 import contextlib
 import itertools
 import logging
+from types import MappingProxyType
 from typing import TYPE_CHECKING, NamedTuple
 
 from streambus_client import AsyncProducer, TopicPartition
@@ -35,9 +36,11 @@ class Outcome(NamedTuple):
 class Scenario:
     """One seed; ``duration_s`` is the time of faults in each phase."""
 
+    settings = MappingProxyType({"retention_check_ms": 1000})
+
     def __init__(self, seed: int, duration_s: float, *, keep_trace: bool = False) -> None:
-        self._east = Site(seed, retention_check_ms=1000)
-        self._west = Site(beside=self._east, retention_check_ms=1000)
+        self._east = Site(seed, **self.settings)
+        self._west = Site(beside=self._east, **self.settings)
         self.simulation = self._east.simulation
         self.simulation.keep_trace = keep_trace
         self._duration_s = duration_s

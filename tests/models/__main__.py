@@ -16,11 +16,11 @@ MODEL = Path(__file__).with_name("election.pml")
 GUARDS = re.findall(r"^#define (\w+) +\d+ /\* (.+) \*/$", MODEL.read_text(), re.MULTILINE)
 
 
-def search(without: str) -> tuple[bool, int]:
+def search(without: str, *, tiered: bool) -> tuple[bool, int]:
     """Explore the model; return whether the invariant is violated, and the number of states."""
     with tempfile.TemporaryDirectory() as folder:
         for command in (
-            ["spin", f"-DWITHOUT={without}", "-a", str(MODEL)],
+            ["spin", f"-DWITHOUT={without}", f"-DTIERED={tiered:d}", "-a", str(MODEL)],
             ["cc", "-O1", "-w", "-DSAFETY", "-DNOREDUCE", "-DBFS", "-o", "pan", "pan.c"],
             ["./pan", "-w24"],
         ):
@@ -39,10 +39,13 @@ def main() -> int:
     if missing := [tool for tool in ("spin", "cc") if shutil.which(tool) is None]:
         print(f"install {' and '.join(missing)} first", file=sys.stderr)
         return 2
-    has_failed, states = search("0")
-    print(f"all guards: {'COUNTEREXAMPLE' if has_failed else 'holds'} ({states} states)")
+    has_failed = False
+    for name, tiered in (("all guards", False), ("all guards, tiered", True)):
+        is_broken, states = search("0", tiered=tiered)
+        print(f"{name}: {'COUNTEREXAMPLE' if is_broken else 'holds'} ({states} states)")
+        has_failed |= is_broken
     for guard, meaning in GUARDS:
-        is_broken, _ = search(guard)
+        is_broken, _ = search(guard, tiered=guard.startswith("TIER_"))
         print(f"without {guard}: {'counterexample' if is_broken else 'NOT NEEDED'} ({meaning})")
         has_failed |= not is_broken
     return 8 if has_failed else 0

@@ -173,7 +173,7 @@ def test_pages_survive_compaction_of_the_coordination_log(monkeypatch):
         node = world.cluster.machines[1].broker.node
         log = node.logs[COORDINATION_TOPIC, coordination_partition(world.group)]
         written = log.next_offset
-        while log.log_start_offset < written:
+        while log.local_start_offset < written:
             await world.send(1)
             await member.drain()
         member = await world.restart()

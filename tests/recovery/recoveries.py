@@ -15,6 +15,7 @@ from streambus_protocol import COORDINATION_PARTITIONS, COORDINATION_TOPIC
 from streambus_storage import Options, repair
 from streambus_storage.testing import SimulatedFileSystem, SimulatedScheduler
 from tests.links.sites import LINK, TOPIC, Site
+from tests.remote.sites import TieredSite
 
 URL = "s3://bucket/prod"
 CREDITS = "credits"
@@ -30,8 +31,9 @@ class Recovery:
     loses_records = False
     is_new_cluster = False
 
-    def __init__(self, seed=0):
-        self.site = Site(seed, brokers=self.brokers)
+    def __init__(self, seed=0, *, tiered=False):
+        self.tiered = tiered
+        self.site = (TieredSite if tiered else Site)(seed=seed, brokers=self.brokers)
         self.spare = Site(brokers=1, beside=self.site) if self.is_new_cluster else None
 
     async def prepare(self):
@@ -73,7 +75,8 @@ class Restore(Recovery):
     async def recover(self):
         await asyncio.sleep(12)
         self.site.kill(1)
-        place, new = Repository(URL, self.site.bucket, None), self.spare
+        bucket = self.site.backups if self.tiered else self.site.bucket
+        place, new = Repository(URL, bucket, None), self.spare
         plan = (await read_planner(place, self.moment_ms)).plan()
         await restore_cluster(place, plan, new.admin, new.importer, lambda _: None)
         return new

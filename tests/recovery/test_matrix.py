@@ -23,6 +23,7 @@ from tests.recovery.recoveries import (
     Restore,
     node_of,
 )
+from tests.remote.support import TIERED, start_tiering, until_remote
 
 SAFE = [b"safe", b"safe debit"]
 NEW = [b"new %d" % number for number in range(10)]
@@ -72,10 +73,21 @@ async def before_the_checkpoint(site, seen):
     await asyncio.sleep(1)
 
 
+async def move_to_the_store(site):
+    """Leave all records so far only in the store; the records at risk will not get there."""
+    await start_tiering(site)
+    for topic in (TOPIC, CREDITS):
+        await site.admin.alter_topic(topic, config=TIERED)
+        await until_remote(site, topic, (await site.admin.offsets(topic))[0].latest)
+    await site.admin.alter_topic(TOPIC, config={"local_retention_bytes": 1 << 20})
+
+
 async def workload(seen, stack):
     recovery = seen.recovery
     site = recovery.site
     await before_the_checkpoint(site, seen)
+    if recovery.tiered:
+        await move_to_the_store(site)
     await recovery.checkpoint()
 
     await site.write(*AT_RISK)
@@ -115,6 +127,8 @@ async def workload(seen, stack):
             seen.running[name] = await drain(each)
         except OffsetOutOfRangeError as error:
             seen.running[name] = error
+    if recovery.tiered and after is site:  # uploads continue
+        await move_to_the_store(site)
     await observe(after, seen)
 
 
@@ -131,9 +145,14 @@ async def observe(site, seen):
     seen.config = (await site.admin.describe_topic(TOPIC)).config
 
 
+@pytest.fixture(scope="module", params=["local", "tiered"])
+def tiered(request):
+    return request.param == "tiered"
+
+
 @pytest.fixture(scope="module", params=RECOVERIES, ids=lambda each: each.__name__)
-def seen(request):
-    recovery = request.param()
+def seen(request, tiered):
+    recovery = request.param(tiered=tiered)
     found = SimpleNamespace(recovery=recovery)
 
     async def program():

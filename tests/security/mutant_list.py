@@ -197,7 +197,7 @@ MUTANTS = (
     Mutant("41-setting-shown", "http.console.broker_page", "_settings", "key in _SECRET_SETTINGS",
            "False", "a page shows a secret setting",
            "test_no_page_shows_the_environment_or_a_secret_setting"),
-    Mutant("42-url-kept", "backup.store", "check_url", "_CREDENTIALS.search(location)", "False",
+    Mutant("42-url-kept", "objects.store", "check_url", "_CREDENTIALS.search(location)", "False",
            "an answer holds a key", "test_a_backups_url_holds_no_credentials"),
     Mutant("43-free-metrics", "http.auth", "AuthMiddleware.__call__", "in PROBE_PATHS",
            "in (*PROBE_PATHS, '/metrics')",

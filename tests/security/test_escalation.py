@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from streambus_broker.backup.format import DATA
+from streambus_broker.controller.acls import DENY
 from streambus_broker.controller.grants import parse_grant
 from streambus_broker.controller.state import ClusterState
 from streambus_broker.http.console.query import Compare, parse
@@ -42,6 +43,7 @@ from tests.broker.console.conftest import ConsoleClient
 from tests.broker.kafka.test_kafka_logins import upsertion
 from tests.broker.raw import RawClient
 from tests.broker.security.test_security import BETWEEN_BROKERS
+from tests.security.secured_site import acl
 from tests.support.kafka_client import KafkaClient
 from tests.support.waiting import wait_until
 from tests.transactions.raw import WAIT_S_MAX, RawProducer, Transaction
@@ -208,6 +210,27 @@ def test_operator_cannot_export_records(target: Target, tmp_path: Path) -> None:
     ):
         bob.start_backup(str(tmp_path))
     assert not list(tmp_path.iterdir())
+
+
+def test_only_an_administrator_chooses_the_tier_store(target: Target, tmp_path: Path) -> None:
+    target.grant("operate")
+    with Admin(target.address, security=target.bob) as bob:
+        with pytest.raises(NotAllowedError, match="grant bob admin"):
+            bob.start_tiering(str(tmp_path))
+        assert not list(tmp_path.iterdir())
+        target.admin.start_tiering(str(tmp_path))
+        assert bob.describe_tiering().url == tmp_path.as_uri()
+        target.admin.create_topic("hidden", partitions=1, config={"local_retention_ms": 1})
+        target.admin.alter_acls(add=[denial := acl("describe topic hidden", DENY)])
+        assert [each.topic for each in bob.describe_tiering().partitions] == [""]
+        target.admin.alter_acls(remove=[denial])
+        with pytest.raises(NotAllowedError, match="grant bob admin"):
+            bob.discard_remote_records("hidden", 0, before=1)
+        with pytest.raises(NotAllowedError, match="the backup's place"):  # as released
+            bob.start_backup(str(tmp_path))
+        target.admin.delete_topic("hidden")
+        bob.stop_tiering()
+    assert tmp_path.as_uri() in str(target.admin.audit_log())
 
 
 def test_restore_does_not_escalate_privileges(target: Target) -> None:

@@ -185,8 +185,8 @@ class CopyScenario(GroupScenario):
 
 def _markers(node: Node, log: PartitionLog) -> list[tuple[int, int]]:
     """Every marker of a log: transaction and outcome."""
-    if log.log_start_offset >= log.next_offset:
+    if log.local_start_offset >= log.next_offset:
         return []
-    data = node.store.read(log, log.log_start_offset, 1 << 30, stop_offset=log.next_offset)
+    data = node.store.read(log, log.local_start_offset, 1 << 30, stop_offset=log.next_offset)
     headers = [header for header, _ in iterate_batches(data)]
     return [(each.producer_id, each.base_sequence) for each in headers if is_marker(each)]

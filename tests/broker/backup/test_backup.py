@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from streambus_broker.backup.format import OWNER, ObjectBuilder
 from streambus_broker.backup.repository import opener
 from streambus_broker.embedded import EmbeddedBroker
+from streambus_broker.objects.sealing import OWNER, ObjectBuilder
 from streambus_client import Admin, Consumer, Producer
 from tests.broker.conftest import config_for
 from tests.broker.object_stores import bucket

@@ -7,8 +7,9 @@ import asyncio
 import pytest
 
 from streambus_broker.backup.coordinator import CHECK_S, SAVE_S
-from streambus_broker.backup.format import MANIFESTS, OWNER
+from streambus_broker.backup.format import MANIFESTS
 from streambus_broker.backup.plan import NEWEST_MS
+from streambus_broker.objects.sealing import OWNER
 from streambus_broker.testing import SimulatedCluster
 from streambus_client import AsyncAdmin, AsyncProducer
 from streambus_protocol import BackupCheckRequest

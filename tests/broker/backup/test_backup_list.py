@@ -8,9 +8,10 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from streambus_broker.backup.format import OWNER, Manifest, manifest_name
+from streambus_broker.backup.format import Manifest, manifest_name
 from streambus_broker.backup.repository import opener
 from streambus_broker.commands.backup import EXIT_CHECK_FAILED, format_time
+from streambus_broker.objects.sealing import OWNER
 from streambus_protocol import SavedObject, SavedPiece
 from tests.broker.backup.test_backup_history import STEP_MS, write_history
 from tests.support.command_line import streambus

@@ -12,8 +12,8 @@ import pytest
 
 from streambus_broker import EmbeddedBroker
 from streambus_broker.backup.repository import Repository
-from streambus_broker.backup.store import TIMEOUT_S, open_store
 from streambus_broker.errors import BackupError
+from streambus_broker.objects.store import TIMEOUT_S, open_store
 from streambus_client import Admin, Producer
 from streambus_client.errors import ClientError
 from tests.broker.conftest import config_for
@@ -57,6 +57,8 @@ def test_a_store_creates_once_lists_and_deletes(proxy: Proxy, suffix: str) -> No
         with pytest.raises(FileExistsError):
             await store.create("m/1", b"other")
         assert await store.read("m/1") == b"m/1"
+        for start, size_bytes, part in ((1, 1, b"/"), (1, 9, b"/1"), (5, 9, b"")):
+            assert await store.read_range("m/1", start, size_bytes) == part
         assert await store.names("m", after="m/1") == ["m/2", "m/3"]
         assert await store.names("m", after="m/1", limit=1) == ["m/2"]
         await store.delete(["m/2", "m/9"])

@@ -8,11 +8,11 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 
-from streambus_broker.backup.bucket_credentials import credential_options
 from streambus_broker.backup.repository import Repository
-from streambus_broker.backup.store import TIMEOUT_S, check_unambiguous, check_url, open_store
-from streambus_broker.backup.transfers import Transfer
 from streambus_broker.errors import BackupError
+from streambus_broker.objects.bucket_credentials import credential_options
+from streambus_broker.objects.store import TIMEOUT_S, check_unambiguous, check_url, open_store
+from streambus_broker.objects.transfers import Transfer
 
 URL = "s3://bucket/prod"
 

@@ -8,10 +8,11 @@ import re
 
 import pytest
 
-from streambus_broker.backup.format import DamagedObjectError, manifest_name
+from streambus_broker.backup.format import manifest_name
 from streambus_broker.backup.plan import NEWEST_MS
 from streambus_broker.backup.reader import read_planner
 from streambus_broker.backup.repository import Repository
+from streambus_broker.objects.sealing import DamagedObjectError
 from streambus_client import parse_time
 from tests.links.sites import Site
 from tests.support.simulated_backups import URL

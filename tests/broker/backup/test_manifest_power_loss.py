@@ -10,8 +10,9 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from streambus_broker.backup.format import MANIFESTS, OWNER, manifest_name
-from streambus_broker.backup.store import open_store
+from streambus_broker.backup.format import MANIFESTS, manifest_name
+from streambus_broker.objects.sealing import OWNER
+from streambus_broker.objects.store import open_store
 
 if TYPE_CHECKING:
     from pathlib import Path

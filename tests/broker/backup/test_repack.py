@@ -14,7 +14,6 @@ from streambus_broker.backup.format import (
     REPACKED,
     STANDING_EVERY,
     VOLUMES,
-    DamagedObjectError,
     Manifest,
     ManifestPosition,
 )
@@ -33,6 +32,7 @@ from streambus_broker.controller.records import PartitionRecord, TopicRecord
 from streambus_broker.controller.state import ClusterState
 from streambus_broker.log import compaction
 from streambus_broker.log.transactions import TRANSACTIONAL, encode_marker
+from streambus_broker.objects.sealing import DamagedObjectError
 from streambus_broker.testing import SimulatedBucket, Simulation
 from streambus_protocol import (
     EpochStart,

@@ -22,7 +22,6 @@ from tests.support.simulated_backups import URL, planned
 
 if TYPE_CHECKING:
     from collections.abc import Callable
-    from pathlib import Path
 
     from streambus_client import BackupStatus
     from tests.links.sites import Records
@@ -38,7 +37,9 @@ def status_when(admin: Admin, holds: Callable[[BackupStatus], object]) -> Backup
     return status
 
 
-def test_restore_test_uses_the_newest_point_and_detects_a_lost_object(tmp_path: Path) -> None:
+def test_restore_test_uses_the_newest_point_and_detects_a_lost_object(tmp_path, monkeypatch):
+    # On a busy machine, the periodic sample check would report the object first.
+    monkeypatch.setattr("streambus_broker.backup.coordinator.CHECK_S", 3600)
     folder, key = tmp_path / "backup", tmp_path / "key"
     folder.mkdir()
     key.write_text("ab" * 32)

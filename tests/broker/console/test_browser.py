@@ -48,6 +48,7 @@ PAGES: tuple[tuple[str, dict[str, object]], ...] = (
     ("broker", {"id": 1}),
     ("access", {}),
     ("audit", {}),
+    ("connectors", {}),
     ("settings", {"name": "orders"}),
     ("schemas", {}),
 )

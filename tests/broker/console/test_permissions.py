@@ -163,3 +163,10 @@ def test_settings_and_schemas_of_hidden_topics_are_hidden(consoles: Consoles) ->
         assert reader.get("schema", subject=f"{topic}-value").status == status
         assert reader.get("schema", id=schema_id).status == status
         assert (topic in reader.get("schemas").text) == (status == 200)
+
+
+def test_connectors_need_read_on_their_status_topic(consoles):
+    assert consoles.admin.get("connectors").status == 200
+    page = consoles.site("auditor").get("connectors")
+    assert page.status == 403
+    assert "streambus grant auditor read _connect.status" in page.text

@@ -179,7 +179,7 @@ class Run:
     def compare(self) -> None:
         """Ask for everything that users and followers ask for."""
         model, log, store, random = self.model, self.replica.log, self.replica.store, self.random
-        assert (log.log_start_offset, log.next_offset) == (model.start, model.end)
+        assert (log.local_start_offset, log.next_offset) == (model.start, model.end)
         assert log.high_watermark == max(model.watermark, model.start)
         assert log.size_bytes == sum(each.size_bytes for each in model.batches)
         for _ in range(3):

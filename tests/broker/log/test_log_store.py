@@ -83,7 +83,7 @@ def test_log_bounds_follow_its_mark_and_batches(
         store.tree.put(log_start_key(PARTITION), encode_log_start(mark))
     log = log_of(PARTITION)
     store.recover(log)
-    assert (log.log_start_offset, log.next_offset) == found
+    assert (log.local_start_offset, log.next_offset) == found
     assert log.end_position == written.end_position
 
 

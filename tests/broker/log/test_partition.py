@@ -71,10 +71,10 @@ def test_deletion_stops_at_the_high_watermark() -> None:
     log = make_log()
     append(log, 3, 1)
     log.delete_before(9, 10**9)
-    assert log.log_start_offset == 3
+    assert log.local_start_offset == 3
     assert log.size_bytes == 0
     log.delete_before(1, 0)
-    assert log.log_start_offset == 3
+    assert log.local_start_offset == 3
 
 
 def test_a_timestamp_from_the_future_counts_as_the_time_of_its_arrival() -> None:

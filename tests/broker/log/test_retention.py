@@ -14,7 +14,7 @@ def log_of(size_bytes: int, **settings: object) -> PartitionLog:
 
 def test_an_empty_log_has_nothing_to_delete() -> None:
     log = log_of(0)
-    log.log_start_offset = 10
+    log.local_start_offset = 10
     assert find_expired(log, 10**15) is None
 
 

@@ -82,6 +82,7 @@ from streambus_protocol import (
     RevokeCertificatesRequest,
     SchemasRequest,
     SetReplicationFactorRequest,
+    TierRequest,
     TopicAlteration,
 )
 from streambus_protocol.kafka import KafkaErrorCode, encode_record_batch
@@ -169,6 +170,7 @@ TABLE: dict[ApiKey, tuple[Any, tuple[str, ...]]] = {
     ApiKey.ALTER_CLUSTER: (AlterClusterRequest({}), ("operate",)),
     ApiKey.IMPORT: (ImportRequest("t", b"", 0, -1, -1, -1, -1, b"", 100), ("operate",)),
     ApiKey.BACKUP: (BackupRequest("status", "", -1, -1), ("operate",)),
+    ApiKey.TIER: (TierRequest("status", "", False), ("operate",)),
     ApiKey.ALTER_LINK: (AlterLinkRequest("promote", "none"), ("operate",)),
     ApiKey.DESCRIBE_LINKS: (DescribeLinksRequest(), ("monitor",)),
     ApiKey.LINK_CHECKPOINT: (LinkCheckpointRequest((), ()), ("operate",)),

@@ -55,6 +55,7 @@ from streambus_protocol import (
     ReplicaProgressRequest,
     ReserveMemberRequest,
     SavedObject,
+    TierProgressRequest,
     WriteDeadLettersRequest,
     WriteMarkersRequest,
     WriteQueueStateRequest,
@@ -90,6 +91,7 @@ BETWEEN_BROKERS: dict[str, Any] = {
     "pause for a link": lambda node: LinkPauseRequest(node, 0, 0, "prepare", (), ()),
     "ends to save": lambda node: BackupEndsRequest(node, 0),
     "pause commits": lambda node: BackupPauseRequest(node, 0),
+    "tier progress": lambda node: TierProgressRequest(node),
     "save": lambda node: BackupSaveRequest(node, "/tmp/backup", (), 1),
     "check what is saved": lambda node: BackupCheckRequest(node, "/tmp/backup", NO_OBJECT),
 }

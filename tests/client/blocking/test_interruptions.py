@@ -351,9 +351,10 @@ def test_a_handler_may_send_while_it_interrupts_the_producer(
     assert {offset: log[offset] for offset in offsets} == offsets
 
 
+@pytest.mark.parametrize("is_connected", [True, False])
 @pytest.mark.parametrize("way", ["send", "transaction"])
 def test_a_handlers_timeout_error_ends_the_wait_for_a_frozen_broker(
-    way: str, broker_process: BrokerProcess
+    way: str, is_connected: bool, broker_process: BrokerProcess
 ) -> None:
     """A socket raises the same class when its own time is over."""
     topic = broker_process.new_topic()
@@ -372,7 +373,8 @@ def test_a_handlers_timeout_error_ends_the_wait_for_a_frozen_broker(
             raise TimeoutError("the handler's")
 
     with Producer(broker_process.address) as producer:
-        write()
+        if is_connected:
+            write()
         broker_process.send(signal.SIGSTOP)
         os.waitid(os.P_PID, broker_process.pid, os.WSTOPPED)
         before = signal.signal(signal.SIGALRM, handle)

@@ -25,7 +25,7 @@ TYPER_TARGETS = {
     },
 }
 
-OURS = {*BUILT_IN, "migrate"}
+OURS = {*BUILT_IN, "connect", "migrate"}
 """Commands whose options have explicit metavars; the others show the option's name."""
 
 

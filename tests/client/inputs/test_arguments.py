@@ -33,7 +33,7 @@ def test_backup_and_storage_take_paths(tmp_path, monkeypatch, capfd, path):
 
 def test_a_malformed_backup_url_is_refused(capfd):
     assert run(["backup", "verify", "s3://[bucket/prefix"]) == 1
-    assert "is not a valid backup URL" in capfd.readouterr().err
+    assert "is not a valid store URL" in capfd.readouterr().err
 
 
 def test_yaml_values_have_the_types_of_json(tmp_path, capfd):

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 import anyio
 import pytest
 
-from streambus_client import Admin, AsyncProducer, Consumer, Producer
+from streambus_client import Admin, AsyncProducer, Consumer, Producer, Topic
 from streambus_client.errors import (
     InvalidArgumentError,
     OtherProcessError,
@@ -57,6 +57,31 @@ def values(address: str, topic: str, isolation: str = "committed") -> list[bytes
         while any(consumer.positions().get(where, -1) < end for where, end in ends.items()):
             found += [record.value or b"" for record in consumer.poll(timeout=0.1)]
         return found
+
+
+@pytest.mark.parametrize("shell", SHELLS)
+def test_send_many_is_ordered_and_atomic(shell, address, new_topic):
+    topic, many = new_topic(), [b"%0999d" % number for number in range(50)]
+
+    async def scenario(clients):
+        limits = {"batch_bytes_max": 5000, "buffer_bytes_max": 10_000}
+        async with clients.producer(address, **limits) as producer:
+            with pytest.raises(OurError):
+                async with block(producer.transaction()) as aborted:
+                    await maybe_await(aborted.send_many(topic, many))
+                    raise OurError
+            async with block(producer.transaction()) as tx:
+                await maybe_await(tx.send(topic, b"first"))
+                await maybe_await(tx.send_many(topic, many, ["key"] * len(many)))
+                await maybe_await(tx.send_many(topic, []))
+                with pytest.raises(InvalidArgumentError):
+                    await maybe_await(tx.send_many(topic, [b"valid", 1]))
+                with pytest.raises(TransactionStateError):
+                    await maybe_await(aborted.send_many(topic, [b"late"]))
+                await maybe_await(tx.send_many(Topic(topic, value=str), ["last"]))
+
+    run_on(shell, scenario)
+    assert wait_until(lambda: values(address, topic)) == [b"first", *many, b"last"]
 
 
 @pytest.mark.parametrize("shell", SHELLS)

@@ -97,6 +97,6 @@ def test_records_that_arrive_under_a_late_clock_are_kept_once_it_is_right(timest
             await producer.send("t", b"new")
         leader.process.clock_skew_ms = 0
         await asyncio.sleep(2)
-        assert [host.node.logs["t", 0].log_start_offset for host in hosts.all] == [0, 0, 0]
+        assert [host.node.logs["t", 0].local_start_offset for host in hosts.all] == [0, 0, 0]
 
     cluster.run(script)

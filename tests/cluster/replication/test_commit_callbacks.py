@@ -35,6 +35,6 @@ def test_a_log_begins_where_a_commit_callback_has_cut_it() -> None:
         append(node, replica, encode_batch([b"second"], base_timestamp_ms=1), ACKS_ALL)
         when_committed(node, replica, 2, lambda _: node.store.advance_log_start(log, 2))
         await cluster.until(lambda: log.high_watermark == 2, "the commit")
-        assert log.log_start_offset == 2
+        assert log.local_start_offset == 2
 
     cluster.run(script)

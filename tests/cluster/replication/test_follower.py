@@ -122,7 +122,7 @@ def test_a_sync_of_an_earlier_epoch_does_not_count() -> None:
 
 
 def test_out_of_range_starts_over() -> None:
-    answer = data_of(1, error=ErrorCode.OFFSET_OUT_OF_RANGE, log_start_offset=50)
+    answer = data_of(1, error=ErrorCode.OFFSET_OUT_OF_RANGE, high_watermark=-1, log_start_offset=50)
     assert session_of(1).handle_response((answer,), 0.0) == [TruncateFully(1, 50)]
 
 
@@ -136,7 +136,7 @@ def test_error_is_retried_after_a_pause() -> None:
 
 def test_failed_action_is_retried_after_a_pause() -> None:
     session = session_of(1)
-    answer = data_of(1, error=ErrorCode.OFFSET_OUT_OF_RANGE, log_start_offset=20)
+    answer = data_of(1, error=ErrorCode.OFFSET_OUT_OF_RANGE, high_watermark=-1, log_start_offset=20)
     assert session.handle_response((answer,), 5.0) == [TruncateFully(1, 20)]
     session.update_position(1, 10, 2)
     session.back_off(1, 5.0)

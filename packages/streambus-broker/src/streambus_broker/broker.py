@@ -85,6 +85,7 @@ from streambus_broker.system import require_supported_system
 from streambus_broker.telemetry.health import HealthInputs, evaluate_health
 from streambus_broker.telemetry.lag import LoopLag
 from streambus_broker.telemetry.logs import Logger, LogSink
+from streambus_broker.tiering.loader import TieringLoader
 from streambus_raft.errors import QuarantinedError, RaftError, StoppedError, StorageFullError
 from streambus_raft.errors import StorageError as RaftStorageError
 from streambus_storage import CorruptionError, DiskFullError, StorageError
@@ -136,6 +137,7 @@ class Broker(BrokerAliases):
         conductor: The backup coordinator.
         links: The service that runs links between clusters.
         queues: The queues on the partitions that this broker leads.
+        tiering: Tiered storage, which is loaded once the cluster has a store.
         status: Supplies this broker's part of the cluster health report.
         jobs: The background work.
         history: Samples of the broker's recent activity; present only if HTTP is enabled.
@@ -167,6 +169,7 @@ class Broker(BrokerAliases):
     conductor: BackupCoordinator
     links: LinksApi
     queues: QueuesApi
+    tiering: TieringLoader
     status: StatusReporter
     history: History
     scrubber: Scrubber | None = None
@@ -249,6 +252,7 @@ class Broker(BrokerAliases):
         with self._directory.errors(), self._translate_raft_errors():
             await self._create_components(server)
         stack.callback(self.schemas.close)
+        stack.callback(self.tiering.close)
         kafka = KafkaFrontend(
             self.node,
             self.pipeline,
@@ -394,12 +398,14 @@ class Broker(BrokerAliases):
         )
         self.links = LinksApi(node, quorum, self.coordinators, self.schemas, self._environment)
         self.queues = QueuesApi(node, quorum, self.coordinators, self.jobs)
+        self.tiering = TieringLoader(node, quorum, self.jobs, self._environment)
         self.status = StatusReporter(
             node,
             quorum,
             StallDetector(node, self.coordinators),
             self.health,
             self.queues.health_statuses,
+            self.tiering,
         )
         rows = (
             *table.record_rows(node, quorum, self.handlers),
@@ -410,6 +416,7 @@ class Broker(BrokerAliases):
             *table.security_rows(node, quorum, self.logins),
             *table.replication_rows(node, quorum, control),
             *table.backup_rows(node, quorum, self.conductor),
+            *table.tier_rows(node, quorum, self.tiering),
             *table.link_rows(self.links),
             *table.queue_rows(self.queues),
         )
@@ -419,6 +426,7 @@ class Broker(BrokerAliases):
         security_setup.install_authorizer(node, quorum, self.pipeline)
         subscribers += (
             lambda _changes: self.jobs.wake_all(),
+            self.tiering.on_metadata,
             partial(security_setup.apply_credentials, node, self.logins),
             partial(security_setup.apply_rules, node, self.pipeline, Meters(state)),
         )
@@ -478,10 +486,12 @@ class Broker(BrokerAliases):
     def _is_startup_done(self) -> bool:
         """Whether a single-broker cluster can stop waiting for its startup to finish.
 
-        True once the broker has registered, has failed, or has no space for its metadata log.
+        True once the broker can lead, has failed, or has no space for its metadata log. After a
+        slow election, its lease begins later than its registration.
         """
+        awaits_lease = self.quorum.is_sole_voter and self.node.is_lease_expired()
         return (
-            self.node.registration is not None
+            (self.node.registration is not None and not awaits_lease)
             or self.failed.is_set()
             or self.quorum.full is not None
         )

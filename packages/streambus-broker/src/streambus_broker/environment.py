@@ -54,7 +54,7 @@ def real_disk_space(path: str) -> tuple[int, int] | None:
 
 
 class ObjectStore(Protocol):
-    """The directory or bucket that stores a backup.
+    """The directory or bucket that stores a backup or remote logs.
 
     Object names are slash-separated paths, and objects are immutable.
 
@@ -70,6 +70,13 @@ class ObjectStore(Protocol):
 
     async def read(self, name: str) -> bytes | memoryview:
         """Return an object's bytes.
+
+        Raises:
+            FileNotFoundError: The object does not exist.
+        """
+
+    async def read_range(self, name: str, start: int, size_bytes: int) -> bytes | memoryview:
+        """Return a part of an object; fewer bytes if the object ends earlier.
 
         Raises:
             FileNotFoundError: The object does not exist.

@@ -10,6 +10,7 @@ import copyreg
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
+    import asyncio
     from collections.abc import Sequence
 
     from streambus_protocol import ErrorCode
@@ -234,3 +235,22 @@ class BackupError(BrokerError):
         self.problem = problem
         self.remedy = remedy
         super().__init__(f"{url} {problem}; {remedy}")
+
+
+class RemotePendingError(BrokerError):
+    """A read needs remote data that is being downloaded; repeat it once `done` completes.
+
+    Attributes:
+        done: A future that never raises. Readers share it, so wait with `asyncio.wait`.
+    """
+
+    def __init__(self, done: asyncio.Future[None]) -> None:
+        self.done = done
+        super().__init__("remote records are being downloaded")
+
+
+class RemoteReadError(RefusedError):
+    """Remote records cannot be read.
+
+    The code is STORAGE_FAILED if the store fails, and CORRUPT_BATCH if an object is damaged.
+    """

@@ -44,6 +44,7 @@ if TYPE_CHECKING:
         ReplicaMove,
     )
     from streambus_client._admin.replica_check import ReplicaDifference
+    from streambus_client._admin.tiering import TieringStatus
     from streambus_client._admin.transactions import TransactionInfo
     from streambus_client._admin.users import User
     from streambus_client._aio._admin import AsyncAdmin
@@ -69,6 +70,7 @@ if TYPE_CHECKING:
     from streambus_client._codecs.json import Json
     from streambus_client._codecs.topic import Nullable, Topic
     from streambus_client._frames.api import TopicRows, read_topic, write_topic
+    from streambus_client._frames.payloads import DecodedPayload, decode_payloads
     from streambus_client._group.letter_format import (
         DeadLetterOrigin,
         dead_letter_forms,
@@ -135,6 +137,7 @@ __all__ = [
     "ConsumerHealth",
     "CopyProgress",
     "DeadLetterOrigin",
+    "DecodedPayload",
     "Election",
     "GiveUp",
     "GroupInfo",
@@ -175,6 +178,7 @@ __all__ = [
     "Security",
     "SendFuture",
     "SendManyFuture",
+    "TieringStatus",
     "Timestamp",
     "Topic",
     "TopicDescription",
@@ -190,6 +194,7 @@ __all__ = [
     "current_attempt",
     "dead_letter_forms",
     "dead_letter_origin",
+    "decode_payloads",
     "parse_time",
     "partition_for_key",
     "read_topic",
@@ -206,6 +211,8 @@ _HOMES = {
     "Json": "streambus_client._codecs.json",
     "Nullable": "streambus_client._codecs.topic",
     "Topic": "streambus_client._codecs.topic",
+    "DecodedPayload": "streambus_client._frames.payloads",
+    "decode_payloads": "streambus_client._frames.payloads",
     "GiveUp": "streambus_client._group.retries",
     "Retry": "streambus_client._group.retries",
     "Postpone": "streambus_client._group.retries",
@@ -239,6 +246,7 @@ _HOMES = {
     "AsyncSendManyFuture": "streambus_client._aio._futures",
     "BrokerCircuit": "streambus_client._types",
     "BackupStatus": "streambus_client._admin.backup",
+    "TieringStatus": "streambus_client._admin.tiering",
     "BrokerHealth": "streambus_client._types",
     "BrokerInfo": "streambus_client._types",
     "ClientError": "streambus_client.errors",

@@ -300,6 +300,12 @@ from streambus_protocol._messages.status import (
     PartitionPlacement,
     replication_problem,
 )
+from streambus_protocol._messages.tiering import (
+    TieredPartition,
+    TierProgressRequest,
+    TierRequest,
+    TierResponse,
+)
 from streambus_protocol._messages.transactions import (
     TRANSACTIONS_PER_PRODUCER,
     AbortTransactionRequest,
@@ -657,6 +663,10 @@ __all__ = [
     "SetReplicationFactorResponse",
     "SilenceTimer",
     "SourceTopic",
+    "TierProgressRequest",
+    "TierRequest",
+    "TierResponse",
+    "TieredPartition",
     "TopicAlteration",
     "TopicInfo",
     "TopicPartition",

@@ -12,14 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 from streambus_broker.backup.expiry import BackupExpirer
 from streambus_broker.backup.fencing import WriterFence
-from streambus_broker.backup.format import (
-    HORIZONS,
-    OWNER,
-    STANDING_EVERY,
-    VOLUMES,
-    DamagedObjectError,
-    manifest_name,
-)
+from streambus_broker.backup.format import HORIZONS, STANDING_EVERY, VOLUMES, manifest_name
 from streambus_broker.backup.ledger import BackupState, Leader
 from streambus_broker.backup.repository import opener
 from streambus_broker.backup.restore_test import (
@@ -32,6 +25,7 @@ from streambus_broker.backup.upload import Uploader
 from streambus_broker.errors import BackupError
 from streambus_broker.network.calls import TimeSlice
 from streambus_broker.network.peers import PeerError
+from streambus_broker.objects.sealing import OWNER, DamagedObjectError
 from streambus_protocol import (
     COORDINATION_TOPIC,
     BackupCheckRequest,
@@ -117,6 +111,7 @@ class BackupCoordinator:
         self._writer = WriterFence(node, quorum)
         self._repository: Repository | None = None
         self._tokens: dict[int, int] = {}
+        self._tier_problems: dict[int, str | None] = {}  # by leader
         self._leaders: dict[int, Leader] = {}
         self._state = b""
         self._index = -1
@@ -141,6 +136,7 @@ class BackupCoordinator:
         if self._node.state.backup is None or not self._quorum.is_controller:
             return None
         damage = self._unreadable or next(iter(self._failed.values()), None)
+        damage = damage or next(filter(None, self._tier_problems.values()), None)
         return self._problem or damage or self._restore_tests.problem or self._expiry_problem
 
     @property
@@ -283,6 +279,7 @@ class BackupCoordinator:
     async def _fetch_all_end_offsets(self, ledger: BackupState) -> bool:
         """Request end offsets from every leader; return whether all responded."""
         brokers = self._refresh_leaders()
+        self._tier_problems = {each: self._tier_problems.get(each) for each in brokers}
         return all(
             await asyncio.gather(*(self._fetch_end_offsets(ledger, each) for each in brokers))
         )
@@ -306,6 +303,7 @@ class BackupCoordinator:
         if response.error or self.ledger is not ledger:
             return False
         self._tokens[broker_id] = response.token
+        self._tier_problems[broker_id] = response.detail
         for start in range(0, len(response.ends), _END_OFFSETS_PER_STEP):
             if start:
                 await turn.yield_if_expired()

@@ -11,6 +11,7 @@ Rules:
        restore would resurrect their keys.
     5. A partition is also saved again if the forced promotion of a cluster link has dropped records
        that the backup may already contain.
+    6. A partition whose leader waits for a failing tiered store counts as offline.
 """
 
 from __future__ import annotations
@@ -42,6 +43,8 @@ PENDING_MAX = 120
 
 At the limit, new restore points are skipped, because the oldest will complete soonest.
 """
+UNREADABLE = -1
+"""The offsets that a leader reports while it cannot read the remote data that the backup needs."""
 _UNSAVED = SavedRange(0, 0, NO_EPOCH)
 _EMPTY = PartitionOffsets(0, 0, 0)
 
@@ -84,6 +87,7 @@ class BackupState:
         )  # the next restore point is a delta against this
         self._pending: deque[RestorePoint] = deque()
         self._restarted: set[int] = set()
+        self._unreadable: set[int] = set()
         self._drop_epochs: dict[int, int] = {}  # epoch of the last forced promotion, by partition
 
     # --- what is in the bucket -----------------------------------------------------------------
@@ -139,6 +143,12 @@ class BackupState:
             partition_id = reported.partition_id
             if reported.leader_epoch < self.ends.get(partition_id, _EMPTY).leader_epoch:
                 continue  # a deposed leader
+            if reported.next_offset == UNREADABLE:
+                self._unreadable.add(partition_id)
+                if partition_id in self.ends:
+                    self._abandon_unsaved(partition_id)
+                continue
+            self._unreadable.discard(partition_id)
             if reported.epochs is not None:
                 self._handle_divergence(reported)
             elif partition_id not in self.ends:
@@ -241,7 +251,7 @@ class BackupState:
                 self._forget_saved(partition_id)
         ends = dict(self.ends)
         for partition_id, (broker_id, epoch) in leaders.items():
-            if broker_id < 0:
+            if broker_id < 0 or partition_id in self._unreadable:
                 ends[partition_id] = PartitionOffsets(epoch, *self._restorable_range(partition_id))
             elif partition_id not in ends or ends[partition_id].leader_epoch != epoch:
                 return False

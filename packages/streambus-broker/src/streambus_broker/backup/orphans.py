@@ -18,15 +18,9 @@ import contextlib
 import re
 from typing import TYPE_CHECKING
 
-from streambus_broker.backup.format import (
-    DATA,
-    STANDING_EVERY,
-    VOLUMES,
-    DamagedObjectError,
-    SavedRange,
-    manifest_name,
-)
+from streambus_broker.backup.format import DATA, STANDING_EVERY, VOLUMES, SavedRange, manifest_name
 from streambus_broker.controller.state import ClusterState
+from streambus_broker.objects.sealing import DamagedObjectError
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable

@@ -10,7 +10,6 @@ from streambus_broker.backup.format import (
     HORIZONS,
     STANDING_EVERY,
     VOLUMES,
-    DamagedObjectError,
     Manifest,
     ManifestPosition,
     PackedObjects,
@@ -19,6 +18,7 @@ from streambus_broker.backup.format import (
 from streambus_broker.backup.plan import NEWEST_MS, MissingRecordsError, RestorePlanner
 from streambus_broker.backup.retention import is_needed
 from streambus_broker.controller.backup import format_restore_point
+from streambus_broker.objects.sealing import DamagedObjectError
 from streambus_protocol import NamedTuple, check_batch, iterate_batches
 from streambus_protocol.errors import ProtocolError
 

@@ -23,9 +23,10 @@ import contextlib
 from typing import TYPE_CHECKING
 
 from streambus_broker.backup.compaction import KeyIndexFullError, LogCompactor
-from streambus_broker.backup.format import VOLUMES, DamagedObjectError, repacked_name
+from streambus_broker.backup.format import VOLUMES, repacked_name
 from streambus_broker.backup.retention import is_piece_needed
 from streambus_broker.controller.state import ClusterState
+from streambus_broker.objects.sealing import DamagedObjectError
 from streambus_protocol import SavedObject, iterate_batches
 from streambus_protocol.errors import ProtocolError
 

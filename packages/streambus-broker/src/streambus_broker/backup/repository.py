@@ -10,24 +10,25 @@ from typing import TYPE_CHECKING
 
 from streambus_broker.backup.format import (
     DATA,
-    KEY_BYTES,
     MANIFESTS,
-    OWNER,
     VOLUMES,
-    DamagedObjectError,
     Manifest,
     ManifestPosition,
-    ObjectBuilder,
     decode_manifest,
-    decode_object,
     decode_volume,
-    digest_of,
     encode_manifest,
     encode_volume,
     manifest_name,
 )
 from streambus_broker.errors import BackupError
-from streambus_client.inputs.text import read_text
+from streambus_broker.objects.key_file import load_key
+from streambus_broker.objects.sealing import (
+    OWNER,
+    DamagedObjectError,
+    ObjectBuilder,
+    decode_object,
+    digest_of,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -37,24 +38,6 @@ if TYPE_CHECKING:
 _THREAD_BYTES = 64 * 1024
 """Smaller objects are hashed inline, which is faster than using a thread."""
 _MANIFEST = re.compile(rf"{MANIFESTS}/([0-9]{{12}})")
-
-
-def load_key(path: str) -> bytes | None:
-    """Read the key of encrypted backups: 64 hexadecimal digits in a file. None for no path.
-
-    Raises:
-        BackupError: The file is unreadable, or does not contain a key.
-    """
-    if not path:
-        return None
-    remedy = "`streambus backup key FILE` creates one"
-    try:
-        key = bytes.fromhex(read_text(path).strip())
-    except (OSError, ValueError) as exc:
-        raise BackupError(path, f"is not a backup key: {exc}", remedy) from exc
-    if len(key) != KEY_BYTES:
-        raise BackupError(path, f"is not a backup key: it has {len(key)} bytes", remedy)
-    return key
 
 
 class Repository:
@@ -299,7 +282,7 @@ def opener(
 
     def open_place(url: str) -> Repository:
         if open_store is None:
-            from streambus_broker.backup.store import open_store as open_real  # loads obstore
+            from streambus_broker.objects.store import open_store as open_real  # loads obstore
 
             return Repository(url, open_real(url), load_key(key_file))
         return Repository(url, open_store(url), load_key(key_file))

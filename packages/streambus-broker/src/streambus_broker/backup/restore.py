@@ -11,13 +11,13 @@ from collections import deque
 from contextlib import aclosing, asynccontextmanager
 from typing import TYPE_CHECKING
 
-from streambus_broker.backup.format import DamagedObjectError
 from streambus_broker.backup.groups import OffsetCorrector
 from streambus_broker.backup.read_committed import CommittedBatchFilter
 from streambus_broker.backup.send_queues import REQUEST_BYTES_MAX, Chunk, SendQueues
 from streambus_broker.backup.transactions import OpenTransactions
+from streambus_broker.objects.sealing import DamagedObjectError
 from streambus_client import TopicPartition
-from streambus_client.errors import ImportConflictError
+from streambus_client.errors import BrokerUnreachableError, ClientError, ImportConflictError
 from streambus_protocol import (
     COORDINATION_TOPIC,
     check_batch,
@@ -48,6 +48,8 @@ if TYPE_CHECKING:
 _READS_MAX, _READ_BYTES_MAX = 32, 32 * 1024 * 1024
 """Read-ahead limits: the number of objects, and their total size."""
 _CONCURRENCY_MAX = 16
+_SPACE_WAIT_S = 900.0
+"""How long a restore of tiered topics waits for disk space: thrice `tier_local_delay_ms`."""
 
 
 class PartitionRestore:
@@ -58,11 +60,19 @@ class PartitionRestore:
         where: The partition in the target cluster.
         part: The partition as it was at the restore point.
         whole: Whether a whole cluster is restored, in which case batches are imported verbatim.
+        space_wait_s: How long to repeat an import that a full disk refuses.
     """
 
     def __init__(
-        self, importer: AsyncImporter, where: TopicPartition, part: PartitionPlan, *, whole: bool
+        self,
+        importer: AsyncImporter,
+        where: TopicPartition,
+        part: PartitionPlan,
+        *,
+        whole: bool,
+        space_wait_s: float = 0,
     ) -> None:
+        self._space_wait_s = space_wait_s
         self._importer = importer
         self._partition = where
         self._end = part.end
@@ -120,8 +130,18 @@ class PartitionRestore:
 
     async def append(self, batches: bytes, end: int) -> None:
         """Import the next batches, unless the target log already extends to ``end``."""
-        if end <= self._position:
-            return
+        now_s = asyncio.get_running_loop().time
+        deadline_s = now_s() + self._space_wait_s
+        while self._position < end:
+            try:
+                await self._append_once(batches, end)
+            except ClientError as error:  # the importer has paused between its own attempts
+                # A full disk also shows as missing replicas, or as the last attempt's timeout.
+                may_pass = error.retriable or isinstance(error, BrokerUnreachableError)
+                if not may_pass or now_s() >= deadline_s:
+                    raise
+
+    async def _append_once(self, batches: bytes, end: int) -> None:
         await self._importer.append(
             self._partition,
             batches,
@@ -171,6 +191,7 @@ async def restore_records(
     *,
     whole: bool,
     on_progress: Callable[[int], None],
+    frees_space: bool = False,
 ) -> None:
     """Import the records of a plan.
 
@@ -181,6 +202,7 @@ async def restore_records(
         names: The name of each topic in the target cluster.
         whole: Whether a whole cluster is restored, with its groups.
         on_progress: Called with the bytes of each object that was read.
+        frees_space: Whether tiered storage empties a full disk, so that waiting helps.
 
     Raises:
         DamagedObjectError: A saved object is corrupt; nothing after it was imported.
@@ -190,7 +212,11 @@ async def restore_records(
     while True:
         partitions = {
             partition_id: PartitionRestore(
-                importer, TopicPartition(names[part.topic], part.number), part, whole=whole
+                importer,
+                TopicPartition(names[part.topic], part.number),
+                part,
+                whole=whole,
+                space_wait_s=_SPACE_WAIT_S if frees_space else 0,
             )
             for partition_id, part in plan.parts.items()
         }

@@ -7,7 +7,7 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
-from streambus_broker.backup.format import DamagedObjectError, PackedObjects
+from streambus_broker.backup.format import PackedObjects
 from streambus_broker.backup.reader import read_manifests
 from streambus_broker.backup.restore import restore_records
 from streambus_broker.backup.restored_metadata import (
@@ -34,7 +34,8 @@ from streambus_broker.controller.topic_defaults import (
 )
 from streambus_broker.controller.truncations import with_truncations
 from streambus_broker.errors import BackupError
-from streambus_client.errors import NotAllowedError
+from streambus_broker.objects.sealing import DamagedObjectError
+from streambus_client.errors import NotAllowedError, UnsupportedByBrokerError
 from streambus_protocol import COORDINATION_TOPIC
 
 if TYPE_CHECKING:
@@ -87,6 +88,20 @@ def without_retention(plan: RestorePlan) -> RestorePlan:
     return plan._replace(metadata=saved.encode(), topics=topics)
 
 
+def has_tiered_topics(plan: RestorePlan) -> bool:
+    """Whether a plan restores a topic with local retention."""
+    return any(each.has_local_retention for each in plan.topics)
+
+
+async def has_tier_store(admin: AsyncAdmin) -> bool:
+    """Whether the target moves old records to tiered storage now."""
+    try:
+        status = await admin.describe_tiering()
+    except (NotAllowedError, UnsupportedByBrokerError):  # the restore's own refusal says more
+        return False
+    return bool(status.url) and not status.is_suspended
+
+
 async def describe_later_revocations(repository: Repository, plan: RestorePlan) -> list[str]:
     """Describe the access that a plan restores although a later restore point has revoked it."""
     saved = ClusterState()
@@ -137,7 +152,10 @@ async def restore_cluster(
         )
     await admin.begin_restore(encode_for_restore(saved, plan.time_ms))
     names = {part.topic: part.topic for part in plan.parts.values()}
-    await restore_records(repository, plan, importer, names, whole=True, on_progress=on_progress)
+    await restore_records(
+        repository, plan, importer, names, whole=True, on_progress=on_progress,
+        frees_space=has_tiered_topics(plan) and await has_tier_store(admin),
+    )  # fmt: skip
     await admin.end_restore(plan.metadata)
 
 
@@ -190,7 +208,10 @@ async def restore_topics(
             if_not_exists=True,
         )
     await _apply_source_defaults(plan, admin, names)
-    await restore_records(repository, plan, importer, names, whole=False, on_progress=on_progress)
+    await restore_records(
+        repository, plan, importer, names, whole=False, on_progress=on_progress,
+        frees_space=has_tiered_topics(plan) and await has_tier_store(admin),
+    )  # fmt: skip
     for topic in plan.topics:
         await admin.alter_topic(names[topic.name], config={"importing": None})
 

@@ -8,13 +8,18 @@ from __future__ import annotations
 
 import asyncio
 import struct
+from functools import partial
 from typing import TYPE_CHECKING
 
-from streambus_broker.backup.format import DATA, DamagedObjectError
-from streambus_broker.errors import BackupError
+from streambus_broker.backup.format import DATA
+from streambus_broker.backup.ledger import UNREADABLE
+from streambus_broker.errors import BackupError, RemotePendingError, RemoteReadError
 from streambus_broker.log.compaction import NO_EXTENT, CompactionExtent
+from streambus_broker.log.remote_reads import when_downloaded
 from streambus_broker.network.calls import TimeSlice
 from streambus_broker.network.steps import collect_in_steps
+from streambus_broker.objects.sealing import DamagedObjectError
+from streambus_broker.partitions.epoch_history import epoch_history
 from streambus_broker.partitions.node import wait_for_commit
 from streambus_broker.partitions.pacing import ReadPacer
 from streambus_protocol import (
@@ -39,9 +44,10 @@ from streambus_storage import StorageError
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from streambus_broker.backup.format import ObjectBuilder
     from streambus_broker.backup.repository import Repository
     from streambus_broker.coordinators.commit_pause import CommitGate
+    from streambus_broker.objects.sealing import ObjectBuilder
+    from streambus_broker.partitions.epochs import LeaderEpochs
     from streambus_broker.partitions.node import Node
     from streambus_broker.partitions.replica import Replica
     from streambus_protocol import BackupSpan
@@ -50,6 +56,7 @@ _new_tuple = tuple.__new__  # bypasses the NamedTuple constructor's extra call
 _LENGTH, _LENGTH_AT = struct.Struct(">I"), 20
 """Format and position of a batch's length field (``docs/formats/batch.md``)."""
 _SHARE_BYTES_MIN = 1024 * 1024
+_History = tuple[tuple[int, ...], tuple[int, ...]]
 
 
 class _ReportedState(NamedTuple):
@@ -69,7 +76,7 @@ class _ReportedState(NamedTuple):
 
 
 def _build_report(
-    partition_id: int, now: _ReportedState, history: tuple[tuple[int, ...], tuple[int, ...]] | None
+    partition_id: int, now: _ReportedState, history: _History | None
 ) -> PartitionEnds:
     """Build a partition's report; ``history`` has its leader epochs and their start offsets."""
     starts = None if history is None else tuple(map(EpochStart, *history))
@@ -101,6 +108,8 @@ class Uploader:
         self._token = 0
         self._is_behind = False  # the last object could not fit all requested ranges
         self._reported: dict[int, _ReportedState] = {}
+        self._histories: dict[int, tuple[int, LeaderEpochs]] = {}  # with the leader epoch
+        self._failed_reads: dict[int, tuple[int, str]] = {}  # the remote offset, and the reason
 
     # --- where partitions end ------------------------------------------------------------------
 
@@ -116,13 +125,16 @@ class Uploader:
             )
         known = self._reported if request.token == self._token else {}
         self._token = self._token + 1 if self._token else 1 + node.random.getrandbits(60)
-        self._reported, changed = {}, []
+        self._reported = {}
+        changed: list[tuple[int, _ReportedState, _History | None]] = []
+        self._histories = {key: one for key, one in self._histories.items() if key in node.replicas}
+        failed_reads, self._failed_reads = self._failed_reads, {}
         token, turn = self._token, TimeSlice(node.server, node.steady_s)
         for partition_id, replica in node.replicas.items():
             if replica.leading is None:
                 continue
             log, epochs, before = replica.stored.log, replica.stored.epochs, known.get(partition_id)
-            offsets = log.log_start_offset, log.high_watermark, log.next_offset
+            offsets = log.stored_start_offset, log.high_watermark, log.next_offset
             forgetting_to, compacted = log.compaction.forgetting_to, NO_EXTENT
             if log.compaction.marks:
                 mark = log.compaction.committed_mark(log.high_watermark)
@@ -131,14 +143,47 @@ class Uploader:
                 _ReportedState,
                 ((log.leader_epoch, epochs.latest), offsets, forgetting_to, compacted),
             )
-            self._reported[partition_id] = now
+            if log.remote and not self._is_readable(replica, failed_reads.get(partition_id)):
+                changed.append((partition_id, now._replace(offsets=(UNREADABLE,) * 3), None))
+                continue
             if now != before:
                 starts = None
                 if before is None or before.epochs != now.epochs:
+                    epochs = self._epochs(replica)
                     starts = tuple(epochs.epochs), tuple(epochs.starts)
                 changed.append((partition_id, now, starts))
+            self._reported[partition_id] = now
         ends = await turn.run(collect_in_steps(_build_report(*each) for each in changed))
-        return BackupEndsResponse(0, None, token, tuple(ends))
+        problem = next((reason for _, reason in self._failed_reads.values() if reason), None)
+        return BackupEndsResponse(0, problem, token, tuple(ends))
+
+    def _is_readable(self, replica: Replica, failed_read: tuple[int, str] | None) -> bool:
+        """Whether the tier's store supplies a log's epochs, and the batch whose read has failed."""
+        log, (offset, reason) = replica.stored.log, failed_read or (-1, "")
+        try:
+            self._epochs(replica)  # a partial history would look like a diverged log
+            if log.stored_start_offset <= offset < log.local_start_offset:
+                self._node.store.read(log, offset, 1)
+        except RemotePendingError:
+            pass
+        except RemoteReadError as error:
+            reason = error.detail
+        else:
+            return True
+        self._failed_reads[log.partition_id] = offset, reason
+        return False
+
+    def _epochs(self, replica: Replica) -> LeaderEpochs:
+        """A log's leader epochs; a rebuilt replica needs the tier's store once per leadership."""
+        stored, log = replica.stored, replica.stored.log
+        leader_epoch, epochs = self._histories.get(log.partition_id, (None, stored.epochs))
+        if leader_epoch != log.leader_epoch:
+            if (epochs := epoch_history(stored)) is stored.epochs:
+                return epochs
+            self._histories[log.partition_id] = log.leader_epoch, epochs
+        for each in zip(stored.epochs.epochs, stored.epochs.starts, strict=True):
+            epochs.assign(*each)
+        return epochs
 
     async def pause(self, request: BackupPauseRequest) -> BackupPauseResponse:
         """Handle BACKUP_PAUSE: pause or resume transaction commits."""
@@ -157,9 +202,10 @@ class Uploader:
             node = self._node
             prefix = f"{node.local_time_ms():014}-{node.config.node_id}"
             builder = repository.begin_object(f"{DATA}/{prefix}-{node.random.getrandbits(48):012x}")
-            pieces = await self._collect_batches(request.spans, request.bytes_max, builder)
+            pieces, failure = await self._collect_batches(request.spans, request.bytes_max, builder)
+            code, detail = (failure.code, failure.detail) if failure else (0, None)
             if not pieces:
-                return BackupSaveResponse(0, None, ())
+                return BackupSaveResponse(code, detail, ())
             digest = await repository.finish(builder)
         except BackupError as error:
             return BackupSaveResponse(ErrorCode.INVALID_REQUEST, str(error), ())
@@ -169,7 +215,7 @@ class Uploader:
             return BackupSaveResponse(ErrorCode.STORAGE_FAILED, str(error), ())
         self.saved_bytes += builder.size_bytes
         saved = SavedObject(builder.name, builder.size_bytes, digest, tuple(pieces))
-        return BackupSaveResponse(0, None, (saved,))
+        return BackupSaveResponse(code, detail, (saved,))
 
     async def _repository_at(self, url: str) -> Repository:
         """Open the backup at a URL; on first use, check that this cluster owns it.
@@ -185,11 +231,14 @@ class Uploader:
 
     async def _collect_batches(
         self, spans: tuple[BackupSpan, ...], bytes_max: int, builder: ObjectBuilder
-    ) -> list[SavedPiece]:
+    ) -> tuple[list[SavedPiece], RemoteReadError | None]:
         """Add committed batches of the partitions that this broker leads, up to ``bytes_max``.
 
         The partitions share the space in proportion to their backlog. So a restore finds several
         partitions in each object, and imports them at the same time.
+
+        Returns:
+            The added ranges, and the first failed remote read, which stops only its own partition.
 
         Raises:
             StorageError: A log cannot be read.
@@ -206,28 +255,36 @@ class Uploader:
         pieces: list[SavedPiece] = []
         backlog = sum(span.stop_offset - span.start_offset for span, _ in led)
         pace, is_behind = ReadPacer(is_urgent=self._is_behind), False
+        failure: RemoteReadError | None = None
         for (span, replica), problem in zip(led, problems, strict=True):
             if problem is not None or builder.size_bytes >= bytes_max:
                 continue
             position, leading = builder.size_bytes, replica.leading
             share = bytes_max * (span.stop_offset - span.start_offset) // max(1, backlog)
             limit = min(bytes_max, position + max(share, _SHARE_BYTES_MIN))
-            start = offset = max(span.start_offset, replica.stored.log.log_start_offset)
-            while offset < span.stop_offset and builder.size_bytes < limit:
-                read_bytes = min(pace.read_bytes, limit - builder.size_bytes)
-                batches = self._read(replica, offset, span.stop_offset, read_bytes)
-                if batches is None:
-                    break
-                builder.add(batches)
-                offset = _next_offset_after(batches, span.stop_offset)
-                await pace.after_read(len(batches))
+            start = offset = max(span.start_offset, replica.stored.log.stored_start_offset)
+            # A silent store delays the local partitions only once.
+            wait_s = 0 if failure and failure.code == ErrorCode.STORAGE_FAILED else None
+            try:
+                epochs = await when_downloaded(partial(self._epochs, replica), wait_s)
+                while offset < span.stop_offset and builder.size_bytes < limit:
+                    read_bytes = min(pace.read_bytes, limit - builder.size_bytes)
+                    read = partial(self._read, replica, offset, span.stop_offset, read_bytes)
+                    if (batches := await when_downloaded(read, wait_s)) is None:
+                        break
+                    builder.add(batches)
+                    offset = _next_offset_after(batches, span.stop_offset)
+                    await pace.after_read(len(batches))
+            except RemoteReadError as error:
+                failure = failure or error
+                self._failed_reads[span.partition_id] = offset, error.detail
             is_behind |= builder.size_bytes >= limit
             # If leadership changed during the reads, the log may have been truncated.
             if offset > start and replica.leading is leading:
                 piece = (span.partition_id, start, offset, position, builder.size_bytes - position)
-                pieces.append(SavedPiece(*piece, replica.stored.epochs.epoch_before(offset)))
+                pieces.append(SavedPiece(*piece, epochs.epoch_before(offset)))
         self._is_behind = is_behind
-        return pieces
+        return pieces, failure
 
     async def _wait_synced(self, replica: Replica, offset: int) -> str | None:
         """Wait until the records reported as committed are synced; return the error, if any.
@@ -243,7 +300,7 @@ class Uploader:
     def _read(self, replica: Replica, offset: int, stop: int, bytes_max: int) -> bytes | None:
         """Read some batches; None if they were deleted, or the log was truncated meanwhile."""
         log = replica.stored.log
-        if replica.leading is None or log.next_offset < stop or offset < log.log_start_offset:
+        if replica.leading is None or log.next_offset < stop or offset < log.stored_start_offset:
             return None
         return self._node.store.read(log, offset, bytes_max, stop_offset=stop)
 
@@ -271,15 +328,15 @@ class Uploader:
     ) -> int:
         """Compare a saved range of batches with the log; return the number of matching bytes.
 
-        The comparison ends where retention or compaction has changed the log.
+        The comparison ends where retention or compaction has changed the local log.
 
         Raises:
             DamagedObjectError: The saved batches differ from the log.
             StorageError: The log cannot be read.
         """
         offset, stop, position = piece.base_offset, piece.next_offset, piece.position
-        pace = ReadPacer()
-        while offset < stop and _log_contains(replica, piece):
+        pace, log = ReadPacer(), replica.stored.log
+        while log.local_start_offset <= offset < stop and _log_contains(replica, piece):
             found = self._read(replica, offset, stop, pace.read_bytes)
             if not found:
                 break

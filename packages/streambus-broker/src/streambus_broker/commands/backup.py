@@ -16,11 +16,11 @@ import typer
 
 from streambus_broker.backup.reader import list_restorable_ranges, verify
 from streambus_broker.backup.repository import opener
-from streambus_broker.backup.store import check_unambiguous, open_store
 from streambus_broker.commands.certificates import SERVERS, Brokers, TimeoutS
 from streambus_broker.commands.output import Output, OutputOption, write_json
 from streambus_broker.config.table import INT64_MAX, MIB, MINUTE_MS, parse_setting, setting
 from streambus_broker.errors import BrokerError, SettingError
+from streambus_broker.objects.store import check_unambiguous, open_store
 from streambus_client import Admin, Security
 from streambus_client.inputs import options
 
@@ -31,8 +31,8 @@ if TYPE_CHECKING:
     from streambus_client import BackupStatus
 
 EXIT_FAILED, EXIT_EXISTS, EXIT_CHECK_FAILED = 1, 6, 8
-_TIMEOUT_S = 40.0
-"""The request timeout of backup commands.
+STORE_TIMEOUT_S = 40.0
+"""The request timeout of the backup and tier commands.
 
 It exceeds the controller's object store timeout, so the controller can report why the store failed.
 """
@@ -70,7 +70,7 @@ def start(
         typer.Option(metavar="BYTES", help="Upload limit per broker per second: 50MiB. [no limit]"),
     ] = "",
     brokers: Brokers = SERVERS,
-    timeout_s: TimeoutS = _TIMEOUT_S,
+    timeout_s: TimeoutS = STORE_TIMEOUT_S,
 ) -> None:
     """Start saving all committed records continuously.
 
@@ -78,9 +78,9 @@ def start(
     whole cluster is lost, at most the last ten seconds are lost by default. Run the command again
     to change the URL or options.
     """
-    with _admin(brokers, timeout_s) as admin:
+    with open_admin(brokers, timeout_s) as admin:
         status = admin.start_backup(
-            _expand_url(url),
+            expand_url(url),
             keep_ms=_parse_quantity("keep_ms", keep, "--keep"),
             throttle_bytes_per_s=_parse_quantity("throttle_bytes_per_s", throttle, "--throttle"),
         )
@@ -90,10 +90,10 @@ def start(
 @app.command()
 def stop(
     brokers: Brokers = SERVERS,
-    timeout_s: TimeoutS = _TIMEOUT_S,
+    timeout_s: TimeoutS = STORE_TIMEOUT_S,
 ) -> None:
     """Stop the backup; existing backup data is kept."""
-    with _admin(brokers, timeout_s) as admin:
+    with open_admin(brokers, timeout_s) as admin:
         admin.stop_backup()
     typer.echo("backup stopped; existing backup data is kept")
 
@@ -102,10 +102,10 @@ def stop(
 def status(
     output: OutputOption = Output.table,
     brokers: Brokers = SERVERS,
-    timeout_s: TimeoutS = _TIMEOUT_S,
+    timeout_s: TimeoutS = STORE_TIMEOUT_S,
 ) -> None:
     """Show the backup's progress; exits with 8 if the backup is blocked."""
-    with _admin(brokers, timeout_s) as admin:
+    with open_admin(brokers, timeout_s) as admin:
         found = admin.backup_status()
     if not found.url:
         _fail("this cluster has no backup; `streambus backup start URL` starts one")
@@ -152,7 +152,7 @@ def list_moments(
     key: Key = "",
     output: OutputOption = Output.table,
     brokers: Brokers = SERVERS,
-    timeout_s: TimeoutS = _TIMEOUT_S,
+    timeout_s: TimeoutS = STORE_TIMEOUT_S,
 ) -> None:
     """List the time ranges that can be restored.
 
@@ -185,7 +185,7 @@ def verify_backup(
     ] = 100.0,
     key: Key = "",
     brokers: Brokers = SERVERS,
-    timeout_s: TimeoutS = _TIMEOUT_S,
+    timeout_s: TimeoutS = STORE_TIMEOUT_S,
 ) -> None:
     """Read the backup, and check every byte; exits with 8 if something is damaged or missing."""
     repository = open_backup(url, key, brokers, timeout_s)
@@ -230,14 +230,14 @@ def open_backup(url: str, key_file: str, brokers: str, timeout_s: float) -> Repo
     """
     is_given = bool(url)
     if not is_given:
-        with _admin(brokers, timeout_s) as admin:
+        with open_admin(brokers, timeout_s) as admin:
             url = admin.backup_status().url
         if not url:
             _fail("this cluster has no backup: pass a backup URL")
     try:
         if is_given:
-            check_unambiguous(_expand_url(url))
-        return opener(key_file, partial(open_store, timeout_s=timeout_s))(_expand_url(url))
+            check_unambiguous(expand_url(url))
+        return opener(key_file, partial(open_store, timeout_s=timeout_s))(expand_url(url))
     except BrokerError as error:
         _fail(str(error))
 
@@ -267,12 +267,13 @@ def format_time(time_ms: int | None) -> str:
     return moment.isoformat(sep=" ", timespec="milliseconds")
 
 
-def _admin(brokers: str, timeout_s: float) -> Admin:
+def open_admin(brokers: str, timeout_s: float) -> Admin:
+    """Create an admin client with the chosen profile."""
     return Admin(brokers, security=Security.chosen(), request_timeout_ms=timeout_s * 1000)
 
 
-def _expand_url(url: str) -> str:
-    """Make a backup path that starts with ``~`` or ``.`` absolute.
+def expand_url(url: str) -> str:
+    """Make a path that starts with ``~`` or ``.`` absolute.
 
     Any other text is returned unchanged, because it may name a bucket.
     """

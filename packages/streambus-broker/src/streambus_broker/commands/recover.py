@@ -16,7 +16,7 @@ from streambus_broker.recovery.directory_reader import read_survivor
 from streambus_broker.recovery.plan import make_plan
 from streambus_broker.recovery.report import describe, format_report
 from streambus_broker.recovery.rewrite import rewrite
-from streambus_broker.recovery.survey import MAGIC, decode_surveys, encode_surveys
+from streambus_broker.recovery.survey import MAGIC, READABLE_MAGICS, decode_surveys, encode_surveys
 from streambus_broker.system import require_supported_system
 
 if TYPE_CHECKING:
@@ -108,7 +108,7 @@ def _read_file(path: str) -> list[Survey]:
     try:
         with open(path, "rb") as file:
             head = file.read(len(MAGIC))
-            return decode_surveys(head + file.read() if head == MAGIC else head)
+            return decode_surveys(head + file.read() if head in READABLE_MAGICS else head)
     except OSError as exc:
         raise RecoveryError(f"{path!r} cannot be read: {exc.strerror}", "check the path") from exc
     except ValueError as exc:

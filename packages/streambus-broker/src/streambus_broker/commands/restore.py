@@ -13,6 +13,8 @@ from streambus_broker.backup.plan import NEWEST_MS, NoRestorePointError
 from streambus_broker.backup.reader import read_planner
 from streambus_broker.backup.topics import (
     describe_later_revocations,
+    has_tier_store,
+    has_tiered_topics,
     restore_cluster,
     restore_topics,
     select_topics,
@@ -224,6 +226,8 @@ async def _restore(
         AsyncAdmin(brokers, security=security, request_timeout_ms=timeout_ms) as admin,
         AsyncImporter(brokers, security=security, request_timeout_ms=timeout_ms) as importer,
     ):
+        if has_tiered_topics(plan) and not await has_tier_store(admin):
+            typer.echo("warning  tiered topics stay on the disks until `streambus tier start URL`")
         if names:
             await restore_topics(repository, plan, admin, importer, names, on_progress)
         else:

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from streambus_broker.config.addresses import join_address
-from streambus_broker.security.local_check import CheckResult, check_backup
+from streambus_broker.security.local_check import CheckResult, check_store
 from streambus_client import Admin
 from streambus_client.errors import ClientError
 
@@ -37,11 +37,13 @@ def check_cluster(servers: str, security: Security, timeout_s: float) -> Iterato
         brokers = admin.cluster().brokers
         grants = admin.alter_grants()
         components = [(each.node_id, one) for each in admin.health() for one in each.components]
-        backup_url = ""
+        urls = {}
         with suppress(ClientError):  # needs the controller; the other checks do not
-            backup_url = admin.backup_status().url
-    if backup_url.startswith("file://"):
-        yield from check_backup(Path(backup_url.removeprefix("file://")))
+            urls["backup"] = admin.backup_status().url
+            urls["tiered storage"] = admin.describe_tiering().url
+    for purpose, url in urls.items():
+        if url.startswith("file://"):
+            yield from check_store(purpose, Path(url.removeprefix("file://")))
     for broker in brokers:
         address = join_address(broker.host, broker.port)
         problem = "allows anonymous clients full access: restart it without --security-optional"

@@ -218,7 +218,7 @@ def _parser() -> FlagParser:
     )
     parser.options.add_argument("--config", metavar="FILE", help="TOML file with settings")
     parser.options.add_argument("--version", action="version", version=f"streambus-broker {BUILD}")
-    settings = settings_of(BrokerConfig)
+    settings = dict(settings_of(BrokerConfig))
     for former, key in RENAMED_SETTINGS.items():
         kind, default, spec = settings[key]
         text = f"former name of --{key.replace('_', '-')}"

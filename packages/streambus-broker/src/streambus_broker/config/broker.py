@@ -54,6 +54,7 @@ _PATHS = (
     "oauth_keys_token",
     "token",
     "backup_key",
+    "tier_key",
     "link_profiles",
     "log_file",
 )
@@ -355,6 +356,35 @@ class BrokerConfig(ConfigAliases):
         minimum=1_000,
         maximum=INT64_MAX,
     )
+    tier_key: str = setting(
+        "",
+        "file with the encryption key of tiered storage, from `streambus backup key`, identical on "
+        "each broker; empty disables encryption",
+        check=_check_path,
+    )
+    tier_cache_bytes: int = setting(
+        32 * MIB, "bytes of memory for data read from tiered storage", minimum=0, maximum=INT64_MAX
+    )
+    tier_segment_bytes: int = setting(
+        32 * MIB, "bytes of batches in a full segment of tiered storage",
+        minimum=1, maximum=1024 * MIB,
+    )  # fmt: skip
+    tier_upload_interval_ms: int = setting(
+        HOUR_MS, "time in ms for which records past their local retention wait for a full segment",
+        minimum=0, maximum=365 * DAY_MS,
+    )  # fmt: skip
+    tier_local_delay_ms: int = setting(
+        300_000,
+        "time in ms for which uploaded records also stay on the local disk; meanwhile the cluster "
+        "notices if a copy of it has taken over the store",
+        minimum=0, maximum=365 * DAY_MS,
+    )  # fmt: skip
+    tier_delete_delay_ms: int = setting(
+        DAY_MS,
+        "time in ms for which tiered storage keeps unreferenced objects; an upload that takes "
+        "longer is repeated",
+        minimum=0, maximum=365 * DAY_MS,
+    )  # fmt: skip
     link_profiles: str = setting(
         "",
         "folder with a client profile for each secured cluster that links copy from; empty for"

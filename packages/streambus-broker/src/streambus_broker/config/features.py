@@ -61,6 +61,7 @@ class Feature(Enum):
     )
     SPREAD_FAILOVER = 7, "the leaderships of a lost broker are spread over its followers"
     PARTIAL_FAILURES = 7, "leaders and in-sync sets avoid slow disks and broken routes"
+    TIERED_STORAGE = 7, "tiered storage"
 
     def __init__(self, level: int, description: str) -> None:
         self.level = level

@@ -34,7 +34,10 @@ if TYPE_CHECKING:
 MIN_INSYNC_REPLICAS_MAX = 32_767
 CLEANUP_POLICIES = ("delete", "compact", "compact,delete", "none")
 THROTTLE_SETTINGS = frozenset({"leader_throttled_replicas", "follower_throttled_replicas"})
-SINGLE_TOPIC_SETTINGS = THROTTLE_SETTINGS | {"importing", "imported_from", "schema_validation"}
+TIER_SETTINGS = frozenset({"local_retention_ms", "local_retention_bytes"})
+SINGLE_TOPIC_SETTINGS = (
+    THROTTLE_SETTINGS | TIER_SETTINGS | {"importing", "imported_from", "schema_validation"}
+)
 """These settings describe a single topic, so brokers have no default for them."""
 MOVED_TO = "moved to "
 """The prefix of ``imported_from`` on a topic that has moved to another cluster.
@@ -43,8 +46,11 @@ Promoting a cluster link closes the source topic, and writes this prefix and the
 """
 MAX_MESSAGE_BYTES_MAX = INT32_MAX
 DELAY_MS_MAX = 3650 * DAY_MS
-_DEAD_LETTERS_ON = (KAFKA_PREFIX + "errors.deadletterqueue.group.enable", "true")
-"""Releases without queues know this setting, but refuse this value."""
+_VALUE_LEVELS: dict[tuple[str, object], int] = {
+    (KAFKA_PREFIX + "errors.deadletterqueue.group.enable", "true"): Feature.QUEUES.level,
+    (KAFKA_PREFIX + "remote.storage.enable", "true"): Feature.TIERED_STORAGE.level,
+}
+"""Releases below the level know the setting, but refuse the value."""
 _EARLIER_MESSAGE_BYTES_MAX = 15 * MIB
 _REPLICAS_CHARACTERS_MAX = 1_000_000
 
@@ -97,6 +103,14 @@ class TopicSettings:
         maximum=INT64_MAX,
         unlimited=True,
     )
+    local_retention_ms: int = setting(
+        -1, "age in ms after which records are kept only in tiered storage",
+        minimum=0, maximum=INT64_MAX, unlimited=True, level=7,
+    )  # fmt: skip
+    local_retention_bytes: int = setting(
+        -1, "bytes per partition beyond which the oldest records are kept only in tiered storage",
+        minimum=0, maximum=INT64_MAX, unlimited=True, level=7,
+    )  # fmt: skip
     max_message_bytes: int = setting(
         MIB,
         "largest record batch in bytes, on the wire (compressed, header included); "
@@ -234,6 +248,11 @@ class TopicSettings:
         return "compact" in self.cleanup_policy
 
     @property
+    def is_tiered(self) -> bool:
+        """Whether old records move to tiered storage, if the cluster has a store."""
+        return self.local_retention_ms != -1 or self.local_retention_bytes != -1
+
+    @property
     def flushes(self) -> bool:
         """Whether records are synced even if no producer asks for it."""
         return self.flush_messages != -1 or self.flush_ms != -1
@@ -290,8 +309,8 @@ def level_of_key(key: str) -> int:
 
 def level_of_value(key: str, value: int | bool | str) -> int:
     """The lowest cluster level at which every broker accepts a topic setting."""
-    if (key, value) == _DEAD_LETTERS_ON:
-        return Feature.QUEUES.level
+    if (key, value) in _VALUE_LEVELS:
+        return _VALUE_LEVELS[key, value]
     is_basic = restrict_to_level({key: value}, 1) == {key: value}
     return 1 if is_basic else max(Feature.EXTENDED_SETTINGS.level, level_of_key(key))
 
@@ -301,8 +320,7 @@ def restrict_to_level(
 ) -> dict[str, int | bool | str]:
     """The closest topic settings that a cluster of this level supports."""
     known = {key: value for key, value in values.items() if level_of_key(key) <= max(1, level)}
-    if level < Feature.QUEUES.level and _DEAD_LETTERS_ON in known.items():
-        del known[_DEAD_LETTERS_ON[0]]
+    known = dict(each for each in known.items() if _VALUE_LEVELS.get(each, level) <= level)
     if level >= Feature.EXTENDED_SETTINGS.level:
         return known
     if isinstance(size_bytes := known.get("max_message_bytes"), int):

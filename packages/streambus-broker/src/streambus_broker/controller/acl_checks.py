@@ -65,7 +65,7 @@ _RESOURCE_TYPES = {
     "acls": a.CLUSTER,
 }
 """Kafka's ACL resource type for each kind of resource that ACLs can apply to."""
-_GRANT_ONLY_KINDS = ("grants", "link sources", "the backup's place", "audit")
+_GRANT_ONLY_KINDS = ("grants", "link sources", "the backup's place", "the tier's store", "audit")
 _IMPLIED_BY = {
     a.DESCRIBE: (a.READ, a.WRITE, a.DELETE, a.ALTER),
     a.DESCRIBE_CONFIGS: (a.ALTER_CONFIGS,),

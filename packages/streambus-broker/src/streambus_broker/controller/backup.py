@@ -214,6 +214,7 @@ def restore(state: ClusterState, command: c.Restore) -> MetadataDelta:
     saved.audited, saved.join_tokens, saved.backup = state.audited, state.join_tokens, state.backup
     saved.stamps = state.stamps
     saved.backup_writers = state.backup_writers
+    saved.tier, saved.remote_logs = state.tier, {}  # the saved cluster owns those objects
     saved.links = {}  # a link would write into logs that the restore still fills
     saved.checkpoints = {}
     saved.next_producer_id = max(

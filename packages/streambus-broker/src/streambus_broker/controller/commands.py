@@ -837,6 +837,65 @@ class DropRecords:
     drop: tuple[int, int, _Ranges, tuple[int, int], tuple[int, int], int, str]
 
 
+RemoteRow = tuple[str, int, int, int, int, int, int]
+"""The fields of a `RemoteLog`."""
+RemoteChange = tuple[str, int, int, int, RemoteRow | None, RemoteRow | None]
+"""Topic, partition number, partition id, leader epoch, and the remote log before and after."""
+
+
+@_command(100, Feature.TIERED_STORAGE)
+class SetTier:
+    """Start, resume or stop tiered storage.
+
+    Attributes:
+        url: The store; empty to stop.
+        token: The id of the owner object that the proposer has written.
+        confirmed: The proposer's broker id and location, which become confirmed.
+    """
+
+    url: str
+    token: bytes = b""
+    confirmed: tuple[int, bytes] | None = None
+
+
+@_command(101, Feature.TIERED_STORAGE)
+class SetRemoteLogs:
+    """Replace remote logs; the result lists the ids of the partitions whose change was stale.
+
+    Attributes:
+        claim: `TierRecord.claim` before the first of the new objects was written.
+        changes: The changes. A leader epoch of -1 marks a repair, which needs no leader and is
+            also accepted while tiered storage is suspended.
+    """
+
+    claim: int
+    changes: tuple[RemoteChange, ...]
+
+
+@_command(102, Feature.TIERED_STORAGE)
+class ClaimTier:
+    """Begin a new claim on the store, or suspend tiered storage.
+
+    Attributes:
+        claim: The expected `TierRecord.claim`; the command is rejected if it differs.
+        tokens: The ids of the last owner object and of the next; empty if another cluster has
+            claimed the store.
+        claim_min: The new `TierRecord.claim_min`, unless that is higher already.
+    """
+
+    claim: int
+    tokens: tuple[bytes, ...]
+    claim_min: int = 0
+
+
+@_command(103, Feature.TIERED_STORAGE)
+class NoteLocation:
+    """Record where a broker runs. A broker at its confirmed location confirms all others."""
+
+    broker_id: int
+    location: bytes
+
+
 LinkCommand = SetLink | CopyTopic | ChangeCopy | CutCopy | SetCheckpoint | DropRecords
 
 Command = (
@@ -884,6 +943,10 @@ Command = (
     | AddBackupWriter
     | Restore
     | LinkCommand
+    | SetTier
+    | SetRemoteLogs
+    | ClaimTier
+    | NoteLocation
 )
 
 _KIND_OF = {command: kind for kind, command in KINDS.items()}

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from streambus_broker.config.topics import THROTTLE_SETTINGS
+from streambus_broker.config.topics import THROTTLE_SETTINGS, TIER_SETTINGS
 from streambus_protocol import LinkOffset, LogEnd, NamedTuple, OffsetRange
 
 if TYPE_CHECKING:
@@ -30,11 +30,15 @@ STOPPED = "stopped"
 """Copying has stopped because the source's log no longer matches. An operator must intervene."""
 
 
-LOCAL_SETTINGS = THROTTLE_SETTINGS | {
-    "min_insync_replicas",
-    "schema_validation",
-    "unclean_leader_election",
-}
+LOCAL_SETTINGS = (
+    THROTTLE_SETTINGS
+    | TIER_SETTINGS
+    | {
+        "min_insync_replicas",
+        "schema_validation",
+        "unclean_leader_election",
+    }
+)
 """Topic settings that a link does not copy, because they depend on the destination cluster."""
 
 

@@ -128,7 +128,7 @@ def change_copy(state: ClusterState, command: c.ChangeCopy) -> MetadataDelta:
 
 
 def truncate_copy(state: ClusterState, command: c.CutCopy) -> MetadataDelta:
-    """Discard a partition's tail, and start a leader epoch for the records that replace it.
+    """Discard a partition's tail in both tiers, and start a leader epoch for its new records.
 
     Raises:
         RefusedError: The partition is already truncated, or its leader has changed since the
@@ -140,7 +140,12 @@ def truncate_copy(state: ClusterState, command: c.CutCopy) -> MetadataDelta:
     if number in copy.cuts or cut.first_epoch != record.leader_epoch:
         raise _stale_command_error(command)
     copy = copy._replace(cuts={**copy.cuts, number: cut})
-    return MetadataDelta((replace(with_partitions(topic, {number: record}), copy=copy),))
+    changes = MetadataDelta((replace(with_partitions(topic, {number: record}), copy=copy),))
+    remote = state.remote_logs.get(record.partition_id)
+    if remote is None or remote.end_offset <= cut.offset:
+        return changes
+    remote = remote._replace(end_offset=cut.offset, last_epoch=-1)
+    return changes._replace(remote_logs={record.partition_id: remote})
 
 
 def drop_records(state: ClusterState, command: c.DropRecords) -> MetadataDelta:

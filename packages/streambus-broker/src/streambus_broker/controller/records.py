@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Self
 
 import msgpack
 
+from streambus_broker.config.topics import TIER_SETTINGS
 from streambus_broker.controller.link_records import PROMOTED, MirrorRecord
 from streambus_protocol import NamedTuple
 
@@ -87,6 +88,11 @@ class TopicRecord:
         """The topic's `copy` record if it is a read-only copy of a linked topic; else None."""
         return None if self.copy is None or self.copy.state == PROMOTED else self.copy
 
+    @property
+    def has_local_retention(self) -> bool:
+        """Whether old records move to tiered storage, if the cluster has a store."""
+        return any(self.overrides.get(key, -1) != -1 for key in TIER_SETTINGS)
+
     def encode(self) -> bytes:
         """Encode the record."""
         partitions = [each if each.unproven else each[:8] for each in self.partitions]
@@ -154,6 +160,59 @@ class BackupRecord(NamedTuple):
     url: str
     keep_ms: int
     throttle_bytes_per_s: int = -1
+
+
+class TierRecord(NamedTuple):
+    """The store of tiered storage, and this cluster's claim on it (`tiering.ownership`).
+
+    Attributes:
+        url: The folder or bucket.
+        is_suspended: Whether uploads and all deletions wait for `streambus tier start`.
+        claim: The number of claims that this cluster has begun.
+        claim_min: An upload that began before this claim is refused: its objects may be deleted.
+        tokens: The random ids of this cluster's latest owner objects.
+        locations: For each broker: its id, a digest of its host and data directory, and whether
+            that location is confirmed to belong to the original cluster rather than to a copy.
+        owner: The cluster's id when it began to use the store; a recovery changes the id.
+    """
+
+    url: str
+    is_suspended: bool = False
+    claim: int = 0
+    claim_min: int = 0
+    tokens: tuple[bytes, ...] = ()
+    locations: tuple[tuple[int, bytes, bool], ...] = ()
+    owner: str = ""
+
+    @classmethod
+    def from_row(cls, row: list[Any]) -> TierRecord:
+        """Decode a record from the values of msgpack."""
+        return cls._make([*row[:4], tuple(row[4]), tuple(map(tuple, row[5])), row[6]])
+
+
+class RemoteLog(NamedTuple):
+    """The part of a partition that is in tiered storage; it is never empty.
+
+    The offsets clip the manifest, so either can move without access to the store.
+
+    Attributes:
+        manifest: The name of the object that lists the segments.
+        start_offset: The first remote offset.
+        end_offset: The offset after the last remote batch.
+        last_epoch: The leader epoch of that batch.
+        size_bytes: The bytes of the batches in the segments; an upper bound after clipping.
+        max_timestamp_ms: Their largest timestamp; an upper bound after clipping.
+        local_epoch: The leader epoch in which all these records were last seen on the leader's
+            disk too; -1 once replicas may delete their copies.
+    """
+
+    manifest: str
+    start_offset: int
+    end_offset: int
+    last_epoch: int
+    size_bytes: int
+    max_timestamp_ms: int
+    local_epoch: int = -1
 
 
 class JoinToken(NamedTuple):

@@ -16,7 +16,14 @@ from streambus_broker.controller.acls import Acl, Acls
 from streambus_broker.controller.brokers import BrokerRecord
 from streambus_broker.controller.grants import Grant
 from streambus_broker.controller.link_records import Checkpoint, LinkRecord
-from streambus_broker.controller.records import BackupRecord, ClusterRecord, JoinToken, TopicRecord
+from streambus_broker.controller.records import (
+    BackupRecord,
+    ClusterRecord,
+    JoinToken,
+    RemoteLog,
+    TierRecord,
+    TopicRecord,
+)
 from streambus_broker.controller.schemas import Schemas
 from streambus_broker.controller.scoped_settings import ScopedSettings
 from streambus_broker.controller.topic_defaults import TopicDefaults
@@ -88,6 +95,8 @@ _SECTIONS = (
     _Section("client_quotas", client_quotas.from_rows, client_quotas.to_rows),
     _Section("scoped_settings", ScopedSettings, ScopedSettings.rows),
     _Section("acls.topic_wide", _tuple_of(Acl._make), sorted),
+    _Section("tier", lambda row: None if row is None else TierRecord.from_row(row)),
+    _Section("remote_logs", _dict_of(RemoteLog._make)),
 )
 
 

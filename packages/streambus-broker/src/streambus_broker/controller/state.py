@@ -14,6 +14,8 @@ from streambus_broker.controller.records import (
     ClusterRecord,
     JoinToken,
     PartitionRecord,
+    RemoteLog,
+    TierRecord,
     TopicRecord,
 )
 from streambus_broker.controller.schemas import Schemas
@@ -76,6 +78,8 @@ class MetadataDelta(NamedTuple):
         links: The links to other clusters, by name; None if unchanged.
         checkpoints: The checkpoints of the atomic links; None if unchanged.
         truncations: Where partitions may have lost committed records; None if unchanged.
+        tier: The new store of tiered storage, which is empty if it was stopped; None if unchanged.
+        remote_logs: The remote logs that changed, by partition id; a value of None removes one.
         result: The result for the proposer; any value that msgpack can encode.
         warnings: Warnings for the operator.
     """
@@ -104,6 +108,8 @@ class MetadataDelta(NamedTuple):
     links: dict[str, LinkRecord] | None = None
     checkpoints: dict[str, Checkpoint] | None = None
     truncations: Truncations | None = None
+    tier: tuple[TierRecord, ...] | None = None
+    remote_logs: Mapping[int, RemoteLog | None] | None = None
     restored: ClusterState | None = None
     result: Any = None
     warnings: tuple[str, ...] = ()
@@ -149,6 +155,8 @@ class ClusterState:
         links: The links by which this cluster copies topics of others, by name.
         checkpoints: The checkpoint of each atomic link, by name; other links have no entry.
         truncations: Where partitions may have lost committed records, by partition id.
+        tier: The store of tiered storage; None if there is none.
+        remote_logs: The records that are in that store, by partition id.
         index: Position in the log of the last command.
         changed_index: The log index of the last command, ignoring `NoteStamp` and rejected
             commands.
@@ -177,6 +185,8 @@ class ClusterState:
     truncations: Truncations = field(default_factory=dict)
     acls: Acls = field(default_factory=Acls)
     client_quotas: ClientQuotas = field(default_factory=dict)
+    tier: TierRecord | None = None
+    remote_logs: dict[int, RemoteLog] = field(default_factory=dict)
     index: int = 0
     changed_index: int = field(default=0, compare=False)
 
@@ -208,6 +218,7 @@ class ClusterState:
             self.scoped_settings,
             self.users.passwords,
             self.links,
+            self.tier,
         )
         internal = any(name.startswith("__") for name in self.topics)
         return not (any(made) or self.acls or internal or self.schemas.revision or self.backup)
@@ -338,7 +349,8 @@ class ClusterState:
         for topic in changes.topics:
             self.topics[topic.name] = topic
         for name in changes.deleted:
-            del self.topics[name]
+            for record in self.topics.pop(name).partitions:
+                self.remote_logs.pop(record.partition_id, None)
         for broker in changes.brokers:
             self.brokers[broker.broker_id] = broker
             self.removed.pop(broker.broker_id, None)
@@ -348,6 +360,13 @@ class ClusterState:
             self.schemas.adopt(changes.schemas)
         if changes.backup is not None:
             self.backup = changes.backup[0] if changes.backup else None
+        if changes.tier is not None:
+            self.tier = changes.tier[0] if changes.tier else None
+        for partition_id, remote in (changes.remote_logs or {}).items():
+            if remote is None or remote.start_offset >= remote.end_offset:
+                self.remote_logs.pop(partition_id, None)
+            else:
+                self.remote_logs[partition_id] = remote
 
     # --- helpers -------------------------------------------------------------------------------
 
@@ -408,6 +427,6 @@ class ClusterState:
         self.replace_with(ClusterState(**found, changed_index=found["index"]))
 
 
-_MERGED = {"topics", "brokers", "removed", "schemas", "backup"}
+_MERGED = {"topics", "brokers", "removed", "schemas", "backup", "tier", "remote_logs"}
 _REPLACED = {each.name for each in fields(ClusterState)} & set(MetadataDelta._fields) - _MERGED
 """The attributes that a `MetadataDelta` replaces as a whole."""

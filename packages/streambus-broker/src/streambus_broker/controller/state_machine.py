@@ -23,6 +23,7 @@ from streambus_broker.controller import (
     registration,
     security,
     setting_changes,
+    tiering,
     topics,
 )
 from streambus_broker.controller import commands as c
@@ -255,4 +256,8 @@ _HANDLERS: dict[type, Callable[..., MetadataDelta]] = {
     c.CutCopy: links.truncate_copy,
     c.SetCheckpoint: links.set_checkpoint,
     c.DropRecords: links.drop_records,
+    c.SetTier: tiering.set_tier,
+    c.SetRemoteLogs: tiering.set_remote_logs,
+    c.ClaimTier: tiering.claim,
+    c.NoteLocation: tiering.note_location,
 }

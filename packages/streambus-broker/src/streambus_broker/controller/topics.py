@@ -15,6 +15,7 @@ from streambus_broker.controller import reassignment
 from streambus_broker.controller.records import ClusterRecord, PartitionRecord, TopicRecord
 from streambus_broker.controller.setting_changes import check_expected
 from streambus_broker.controller.state import MetadataDelta, with_partitions
+from streambus_broker.controller.tiering import check_tiering, disabled_logs
 from streambus_broker.errors import RefusedError
 from streambus_protocol import COORDINATION_TOPIC, ErrorCode
 
@@ -54,6 +55,7 @@ def create(state: ClusterState, command: c.CreateTopic) -> MetadataDelta:
     topic = TopicRecord(
         command.name, command.topic_id, (), dict(command.overrides), grows=command.grows
     )
+    check_tiering(state, topic)
     partitions = _new_partitions(
         state, topic, command.partitions, command.replication_factor, command.assignments
     )
@@ -81,6 +83,7 @@ def alter(state: ClusterState, command: c.AlterTopic) -> MetadataDelta:
             " partitions can only be added",
         )
     topic = replace(topic, overrides=overrides)
+    check_tiering(state, topic)
     added: tuple[PartitionRecord, ...] = ()
     if wanted > count or command.assignments:
         _check_count(state, wanted, wanted - count, command.partitions_max)
@@ -91,7 +94,9 @@ def alter(state: ClusterState, command: c.AlterTopic) -> MetadataDelta:
     if command.assignments:
         altered = replace(altered, grows=False)
     return MetadataDelta(
-        (altered,), cluster=_allocate_partition_ids(state, len(added)) if added else None
+        (altered,),
+        cluster=_allocate_partition_ids(state, len(added)) if added else None,
+        remote_logs=disabled_logs(state, topic, command) or None,
     )
 
 

@@ -42,7 +42,7 @@ class Replay:
         That happens when committed records were truncated, or deleted before being replayed.
         """
         log, replayed_to = self._log, self.shard.next_offset
-        missed = replayed_to < log.log_start_offset and replayed_to > 0
+        missed = replayed_to < log.local_start_offset and replayed_to > 0
         return None if missed or self._truncation_count != log.setbacks else log
 
     def replay_committed(self) -> bool:
@@ -60,7 +60,7 @@ class Replay:
             ValueError: The log holds a record that is not an entry.
         """
         log, shard = self._log, self.shard
-        offset = shard.next_offset = max(shard.next_offset, log.log_start_offset)
+        offset = shard.next_offset = max(shard.next_offset, log.local_start_offset)
         if offset < stop_offset:
             data = self._store.read(log, offset, _READ_BYTES, stop_offset=stop_offset)
             for header, view in iterate_batches(data):

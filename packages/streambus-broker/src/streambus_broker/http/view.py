@@ -33,6 +33,7 @@ if TYPE_CHECKING:
     from streambus_broker.telemetry.health import Health
     from streambus_broker.telemetry.lag import LoopLag
     from streambus_broker.telemetry.logs import Logger
+    from streambus_broker.tiering.loader import TieringLoader
     from streambus_storage import LSMTree
 
 
@@ -50,6 +51,7 @@ class BrokerView(Protocol):
         logins: Authenticates clients.
         schemas: The schema registry.
         conductor: The backup coordinator.
+        tiering: Holds the service of tiered storage.
         links: The service that runs links between clusters.
         queues: The queue partitions that this broker leads.
         status: Reports this broker's share of the cluster's health.
@@ -71,6 +73,7 @@ class BrokerView(Protocol):
     logins: Authenticator
     schemas: Registry
     conductor: BackupCoordinator
+    tiering: TieringLoader
     links: LinksApi
     queues: QueuesApi
     status: StatusReporter

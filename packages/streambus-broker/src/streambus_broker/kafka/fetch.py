@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from streambus_broker.controller.backup import is_restoring
-from streambus_broker.errors import RefusedError
+from streambus_broker.errors import RefusedError, RemotePendingError, RemoteReadError
 from streambus_broker.kafka.leader_hints import LeaderHints
 from streambus_broker.kafka.offsets_topic import FETCH_BYTES_MAX, OffsetRecords
 from streambus_broker.kafka.translation import (
@@ -14,6 +14,7 @@ from streambus_broker.kafka.translation import (
     check_isolation_level,
     kafka_code,
 )
+from streambus_broker.partitions.epoch_history import epoch_history
 from streambus_protocol import (
     COORDINATION_TOPIC,
     ApiKey,
@@ -141,7 +142,10 @@ class FetchTranslation(Translation):
         log = self.node.logs.get((topic, wanted.partition))
         if log is None:
             return reply
-        end = find_divergence(self.node, log, wanted.fetch_offset, wanted.last_fetched_epoch)
+        try:
+            end = find_divergence(self.node, log, wanted.fetch_offset, wanted.last_fetched_epoch)
+        except (RemotePendingError, RemoteReadError):
+            return reply._replace(error_code=KafkaErrorCode.KAFKA_STORAGE_ERROR, records=b"")
         if end is None:
             return reply
         if end.end_offset < 0:
@@ -158,7 +162,7 @@ def find_divergence(node: Node, log: PartitionLog, offset: int, last_epoch: int)
     """Find where a client's records diverge from the log; None if they do not."""
     if offset <= log.earliest_offset:
         return None
-    epochs = node.replicas[log.partition_id].stored.epochs
+    epochs = epoch_history(node.replicas[log.partition_id].stored, last_epoch)
     return epochs.divergence(offset, last_epoch, log.next_offset)
 
 

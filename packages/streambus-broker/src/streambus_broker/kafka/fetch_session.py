@@ -18,7 +18,7 @@ from operator import attrgetter
 from typing import TYPE_CHECKING, Any
 
 from streambus_broker.clocks import perf_counter
-from streambus_broker.errors import RefusedError
+from streambus_broker.errors import RefusedError, RemotePendingError
 from streambus_broker.kafka.fetch import ResultConverter, find_divergence
 from streambus_broker.kafka.fetch_wire import NO_SESSION, UnusualRequestError, fetch_wire
 from streambus_broker.kafka.offsets_topic import map_topic_name
@@ -99,7 +99,8 @@ def serve_in_session(
         pipeline.charge_time(connection, began_s)
         call.frame = pipeline.dispatch(call, request)
     except Exception as error:  # noqa: BLE001 - the general path answers instead
-        if not isinstance(error, UnusualRequestError | RefusedError | ProtocolError):
+        expected = UnusualRequestError | RefusedError | RemotePendingError | ProtocolError
+        if not isinstance(error, expected):
             node.server.log_unexpected(ApiKey.FETCH, error)
         if session is not None:
             session.close()

@@ -6,8 +6,10 @@ import math
 from typing import TYPE_CHECKING, Any
 
 from streambus_broker.controller.backup import is_restoring
+from streambus_broker.errors import RemotePendingError, RemoteReadError
 from streambus_broker.kafka.large_responses import SlicedTranslation
 from streambus_broker.kafka.translation import READ_COMMITTED, check_isolation_level, kafka_code
+from streambus_broker.partitions.epoch_history import epoch_history
 from streambus_protocol import (
     ApiKey,
     EpochEndOffset,
@@ -23,13 +25,13 @@ from streambus_protocol import (
 from streambus_protocol.kafka.messages import list_offsets, offset_for_leader_epoch
 
 if TYPE_CHECKING:
+    from streambus_broker.log.partition import PartitionLog
     from streambus_broker.network.steps import Steps
     from streambus_broker.partitions.node import Node
 
 _LEADER_EPOCH_VERSION = 4
-_EARLIEST, _EARLIEST_LOCAL = -2, -4
-_TIERED_TIMESTAMPS = (-5, -6)
-"""Tiered storage queries: the latest remote offset, and the earliest not yet uploaded."""
+_EARLIEST, _EARLIEST_LOCAL, _LATEST_REMOTE, _EARLIEST_PENDING_UPLOAD = -2, -4, -5, -6
+_TIERED_TIMESTAMPS = (_EARLIEST_LOCAL, _LATEST_REMOTE, _EARLIEST_PENDING_UPLOAD)
 _FIRST_VERSIONS = {-1: 1, -2: 1, -3: 7, -4: 8, -5: 9, -6: 11}
 """The first version of ListOffsets that has each special timestamp."""
 
@@ -46,10 +48,23 @@ def _check_leader_epoch(node: Node, topic: str, partition: int, epoch: int) -> i
     return ErrorCode.FENCED_LEADER_EPOCH if is_old else ErrorCode.UNKNOWN_LEADER_EPOCH
 
 
+def _tiered_offset(log: PartitionLog, timestamp: int) -> tuple[int, int]:
+    """Answer a query about the tiers with an offset and a leader epoch; -1 for none."""
+    remote, first_local = log.remote, max(log.local_start_offset, log.earliest_offset)
+    if timestamp == _EARLIEST_LOCAL:
+        return first_local, log.leader_epoch
+    if timestamp == _LATEST_REMOTE and remote is not None:
+        return remote.end_offset - 1, remote.last_epoch
+    if timestamp == _EARLIEST_PENDING_UPLOAD and log.settings.is_tiered:
+        return max(first_local, remote.end_offset if remote else 0), log.leader_epoch
+    return -1, -1
+
+
 class ListOffsetsTranslation(SlicedTranslation):
     """Looks up offsets by timestamp. Both protocols use the same special timestamps.
 
-    Kafka's newer special values concern tiered storage (KIP-405); here all data is local.
+    Kafka's newer special values concern tiered storage (KIP-405). They are checked as a query for
+    the earliest offset, and then answered from the log.
     """
 
     api = ApiKey.LIST_OFFSETS
@@ -61,7 +76,7 @@ class ListOffsetsTranslation(SlicedTranslation):
                 OffsetQuery(
                     topic.name,
                     one.partition_index,
-                    _EARLIEST if one.timestamp == _EARLIEST_LOCAL else one.timestamp,
+                    _EARLIEST if one.timestamp in _TIERED_TIMESTAMPS else one.timestamp,
                 )
                 for topic in request.topics
                 for one in topic.partitions
@@ -92,12 +107,17 @@ class ListOffsetsTranslation(SlicedTranslation):
             for one in topic.partitions:
                 yield
                 error, _, offset, timestamp_ms, epoch = next(outcomes)
-                if error == ErrorCode.INVALID_REQUEST and one.timestamp in _TIERED_TIMESTAMPS:
-                    error = 0  # there is no remote storage
+                if not error and one.timestamp in _TIERED_TIMESTAMPS:
+                    if log := self.node.logs.get((topic.name, one.partition_index)):
+                        offset, epoch = _tiered_offset(log, one.timestamp)
+                    else:  # moved during a yield
+                        error, offset, epoch = ErrorCode.NOT_LEADER, -1, -1
                 if error != ErrorCode.NOT_ALLOWED and (
                     problem := self._check_query(topic.name, one)
                 ):
                     error, offset, timestamp_ms, epoch = problem, -1, -1, -1
+                if error == ErrorCode.STORAGE_FAILED:  # librdkafka would not retry
+                    error = ErrorCode.LEADER_NOT_AVAILABLE
                 responses.append(
                     list_offsets.ListOffsetsPartitionResponse(
                         one.partition_index,
@@ -152,10 +172,11 @@ class OffsetForLeaderEpochTranslation(SlicedTranslation):
                 ):
                     epoch = end_offset = -1
                 if not error and epoch < 0 <= one.leader_epoch:
-                    epoch, end_offset = (
-                        one.leader_epoch,
-                        self._first_epoch_start(topic.topic, one.partition),
-                    )
+                    try:
+                        end_offset = self._first_epoch_start(topic.topic, one.partition)
+                        epoch = one.leader_epoch
+                    except (RemotePendingError, RemoteReadError):
+                        error = ErrorCode.STORAGE_FAILED
                 responses.append(
                     offset_for_leader_epoch.EpochEndOffset(
                         kafka_code(error), one.partition, epoch, end_offset
@@ -175,7 +196,7 @@ class OffsetForLeaderEpochTranslation(SlicedTranslation):
         end offset for its epoch applies ``auto.offset.reset``, and may skip records.
         """
         log = self.node.logs[topic, partition]
-        starts = self.node.replicas[log.partition_id].stored.epochs.starts
+        starts = epoch_history(self.node.replicas[log.partition_id].stored).starts
         return starts[0] if starts else log.next_offset
 
     def rejection_response(self, code: ErrorCode, detail: str) -> Any:

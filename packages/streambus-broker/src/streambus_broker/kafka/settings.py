@@ -174,6 +174,8 @@ def _check_compaction_lags(stored: Values, changes: Mapping[str, str | None]) ->
 
 def _was_ignored(key: str, text: str | None) -> bool:
     """Whether earlier releases accept a value without storing it, as an upgrading cluster must."""
+    if (key, text) == (KAFKA_PREFIX + "remote.storage.enable", "true"):
+        return False
     if key.startswith(KAFKA_PREFIX) or key in _FORMERLY_IGNORED:
         return True
     return is_extended(key) and text == format_setting(settings_of(TopicSettings)[key][1])

@@ -28,6 +28,7 @@ DATA = "/var/lib/streambus"
 SCRATCH = "/tmp"  # noqa: S108 - the pod's own
 SCRIPTS = "/etc/streambus/scripts"
 FILES = "/etc/streambus/files"
+TIER = "/mnt/tier"
 CERTIFICATES = "/etc/streambus/certificates"
 TERMINATION_GRACE_S = 60
 LABELS = {"app.kubernetes.io/name": "streambus", "app.kubernetes.io/instance": NAME}
@@ -285,6 +286,7 @@ def _container() -> dict[str, Any]:
             {"name": "scripts", "mountPath": SCRIPTS},
             {"name": "tmp", "mountPath": SCRATCH},
             IfSet("filesSecret", {"name": "files", "mountPath": FILES}),
+            IfSet("tierClaim", {"name": "tier", "mountPath": TIER}),
             IfSet("securitySecret", {"name": "certificates", "mountPath": CERTIFICATES}),
         ],
     }
@@ -328,6 +330,10 @@ def _stateful_set() -> dict[str, Any]:
         "volumes": [
             {"name": "scripts", "configMap": {"name": f"{NAME}-scripts"}},
             IfSet("filesSecret", {"name": "files", "secret": {"secretName": Value("filesSecret")}}),
+            IfSet(
+                "tierClaim",
+                {"name": "tier", "persistentVolumeClaim": {"claimName": Value("tierClaim")}},
+            ),
             {"name": "tmp", "emptyDir": {}},
             IfSet(
                 "securitySecret",

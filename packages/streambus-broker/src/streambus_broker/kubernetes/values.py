@@ -94,8 +94,9 @@ CHOICES: dict[str, Choice] = {
     "securitySecret": Choice(
         "", "Secret with ca.crt and ca.key. Without it there is no encryption and no login."
     ),
-    "envFrom": Choice([], "Sources of environment variables, such as credentials for a backup."),
-    "filesSecret": Choice("", "Secret that is mounted at /etc/streambus/files, for backup keys."),
+    "envFrom": Choice([], "Sources of environment variables, such as credentials for a bucket."),
+    "filesSecret": Choice("", "Secret that is mounted at /etc/streambus/files, for key files."),
+    "tierClaim": Choice("", "ReadWriteMany claim, mounted at /mnt/tier, for tiering to a folder."),
     "serviceAccount": Choice("default", "Service account of the pods, for a workload identity."),
     "serviceAccountToken": Choice(
         False, "Mount the account's token, to read the OAuth keys of Kubernetes' API server."

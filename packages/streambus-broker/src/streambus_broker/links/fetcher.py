@@ -19,6 +19,7 @@ from streambus_broker.links.lag import LagTracker
 from streambus_broker.links.source import RETRIABLE_ERRORS, TIMEOUT_S, open_source
 from streambus_broker.log.compaction import CompactionExtent
 from streambus_broker.partitions.compaction_marks import compact_to
+from streambus_broker.partitions.delete_records import shorten
 from streambus_broker.partitions.import_path import append_imported
 from streambus_broker.partitions.node import call_when_committed
 from streambus_protocol import (
@@ -154,7 +155,8 @@ class MirrorPartition:
     def progress(self, now_s: float) -> LinkProgress:
         """Return the copy's progress; raises the same errors as `end`."""
         lag, watermark = self.lag, self.high_watermark
-        own = self.replica.stored.log.compaction.cleaning_to
+        log = self.replica.stored.log
+        own = max(log.compaction.cleaning_to, log.remote.end_offset if log.remote else 0)
         compacted_to = -1 if self._compacted_to < 0 else max(self._compacted_to, own)
         return LinkProgress(
             self.replica.partition_id, watermark, self.end(), lag.records(watermark),
@@ -264,8 +266,8 @@ class LinkFetcher:
         copy.lag.observe(data.high_watermark, data.behind_bytes, requested_s)
         copy.track_compaction(data)
         start = min(data.log_start_offset, copy.high_watermark)
-        if start > log.log_start_offset:
-            node.store.advance_log_start(log, start)
+        if start > log.earliest_offset:
+            shorten(node, log, start)
         self._follow_compaction(replica, data)
         before = log.next_offset
         if data.end.offset > before:
@@ -283,6 +285,8 @@ class LinkFetcher:
     def _follow_compaction(self, replica: Replica, data: LinkData) -> None:
         """Compact the copy as far as its source, once the records up to there are committed."""
         log = replica.stored.log
+        if self._node.is_tiered(log):  # remote records would outlive their tombstones
+            return
         extent = CompactionExtent(max(data.cleaned_to, data.cleaning_to), data.forgetting_to)
         if extent.clean_to and (limit := self._compaction_limit(replica)) is not None:
             extent = extent.limited_to(limit, limit)

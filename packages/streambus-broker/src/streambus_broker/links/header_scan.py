@@ -19,13 +19,13 @@ if TYPE_CHECKING:
 
 
 async def scan_headers(stored: ReplicaLog, start: int, stop: int) -> AsyncIterator[BatchHeader]:
-    """Read the headers between two offsets, and yield to the event loop between slices.
+    """Read the local headers between two offsets, and yield to the event loop between slices.
 
     Raises:
         StorageError: The log cannot be read.
     """
     log = stored.log
-    while (start := max(start, log.log_start_offset)) < stop and (
+    while (start := max(start, log.local_start_offset)) < stop and (
         batches := stored.store.read(log, start, MIB // 4, stop_offset=stop)
     ):
         for header, _ in iterate_batches(batches):

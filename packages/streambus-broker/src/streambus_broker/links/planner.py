@@ -147,6 +147,12 @@ def plan(
                 planned.commands.append(link.stop(local_topic, reason))
         elif conflict := _conflict(state, link, local_topic, source):
             planned.conflicts[source.name] = conflict
+        elif "compact" in source.settings.get("cleanup_policy", "") and _is_tiered(
+            state, local_topic
+        ):
+            planned.conflicts[source.name] = (
+                "it is compacted at the source, but tiered here: delete it here to copy it again"
+            )
         elif (
             copy is None
             or copy.link != link.name
@@ -156,6 +162,11 @@ def plan(
         ):
             planned.commands.append(_copy_command(state, link, source, 0, partitions_max))
     return planned
+
+
+def _is_tiered(state: ClusterState, topic: TopicRecord) -> bool:
+    has_remote = any(each.partition_id in state.remote_logs for each in topic.partitions)
+    return has_remote or topic.has_local_retention
 
 
 def _obsolete_reason(copy: MirrorRecord, source: SourceTopic) -> str:

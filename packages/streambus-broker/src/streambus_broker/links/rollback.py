@@ -80,9 +80,9 @@ async def _ranges_to_drop(
     end, undecided = checkpoint.for_partition(log.partition)
     marks = {each.offset for each in log.compaction.marks if not each.is_beside_log}
     is_tail, kept_to = False, 0
-    async for header in scan_headers(
-        stored, checkpoint.stable_offset(log.partition), log.next_offset
-    ):
+    # Uploaded records are final: see `partitions.import_limit`.
+    start = max(checkpoint.stable_offset(log.partition), log.remote.end_offset if log.remote else 0)
+    async for header in scan_headers(stored, start, log.next_offset):
         if not header.flags & CONTROL:
             is_tail = is_tail or (header.base_offset >= end and header.was_transactional)
             selected = is_tail or in_ranges(undecided, header.base_offset)

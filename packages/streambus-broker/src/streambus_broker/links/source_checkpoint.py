@@ -211,7 +211,7 @@ class SourceCheckpoints:
                     undecided.add(header, selected=is_open and bool(header.flags & TRANSACTIONAL))
         except StorageError as error:
             raise RefusedError(*self._node.storage.record_failure("link", error)) from error
-        if max(stored.log.compaction.cleaning_to, stored.log.log_start_offset) > first:
+        if max(stored.log.compaction.cleaning_to, stored.log.local_start_offset) > first:
             raise _checkpoint_error(
                 f"compaction or retention has changed topic {partition.topic!r}"
             )

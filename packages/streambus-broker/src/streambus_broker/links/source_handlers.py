@@ -10,7 +10,7 @@ from streambus_broker.config.table import MIB, format_setting, settings_of
 from streambus_broker.config.topics import TopicSettings, is_extended
 from streambus_broker.controller.acl_checks import check_not_denied, is_allowed
 from streambus_broker.controller.link_records import PROMOTED
-from streambus_broker.errors import RefusedError
+from streambus_broker.errors import RefusedError, RemotePendingError
 from streambus_broker.jobs import wait_and_clear
 from streambus_broker.links.continuity import common_offset
 from streambus_broker.links.header_scan import MarkerSearch
@@ -19,9 +19,11 @@ from streambus_broker.links.planner import check_patterns, matches
 from streambus_broker.links.queues import source_queue
 from streambus_broker.links.source_checkpoint import SourceCheckpoints
 from streambus_broker.log.delayed_fetch import DelayedFetch
+from streambus_broker.log.remote_reads import is_remote
 from streambus_broker.log.transactions import filter_committed
 from streambus_broker.network.duplicate_entries import check_duplicate_partitions
 from streambus_broker.partitions.append import require_leader
+from streambus_broker.partitions.epoch_history import epoch_history
 from streambus_broker.partitions.node import wait_for_commit
 from streambus_protocol import (
     COORDINATION_TOPIC,
@@ -242,10 +244,15 @@ class SourceHandlers:
                     raise RefusedError(ErrorCode.NOT_LEADER, problem)
                 replica = self._replica(requested)
                 data = self._read(
-                    replica, requested, remaining_bytes, first=remaining_bytes == bytes_max
-                )
+                    replica, requested, remaining_bytes, first=remaining_bytes == bytes_max,
+                    start=_start_offset(replica.stored, requested, is_exact=request.bytes_max > 0),
+                )  # fmt: skip
                 if request.atomic and requested.offset < data.cleaning_to:
                     data = self._with_settled(replica, requested, data)
+            except RemotePendingError as pending:  # the download's end wakes `_wait`
+                data = _without_records(replica.stored, requested)
+                if not request.bytes_max:  # a probe needs the check for divergence
+                    data = LinkData(ErrorCode.OFFSET_NOT_AVAILABLE, str(pending))
             except RefusedError as error:
                 data = LinkData(error.code, error.detail)
             except StorageError as error:
@@ -305,7 +312,13 @@ class SourceHandlers:
         return replica
 
     def _read(
-        self, replica: Replica, requested: LinkPosition, remaining_bytes: int, *, first: bool
+        self,
+        replica: Replica,
+        requested: LinkPosition,
+        remaining_bytes: int,
+        *,
+        first: bool,
+        start: int,
     ) -> LinkData:
         leading, stored = require_leader(self._node, replica)
         log, store = stored.log, stored.store
@@ -319,14 +332,13 @@ class SourceHandlers:
             raise RefusedError(ErrorCode.IMPORT_CONFLICT, "the logs diverge")
         if log.high_watermark < leading.epoch_start and log.high_watermark <= end.offset:
             raise RefusedError(ErrorCode.OFFSET_NOT_AVAILABLE, "its leader has just changed")
-        if end.offset < log.log_start_offset:  # the link decides whether this is a gap
-            end = LogEnd(log.log_start_offset, -1)
+        if end.offset < start:  # the link decides whether this is a gap
+            end = LogEnd(start, -1)
         stable, batches = log.stable_offset, b""
         stop = min(stable, max(stored.durable, leading.high_watermark))  # the rest is not synced
         if remaining_bytes > 0 and end.offset < stop:
-            batches = store.read(
-                log, end.offset, remaining_bytes, at_least_one=first, stop_offset=stop
-            )
+            offset = max(end.offset, log.stored_start_offset)
+            batches = store.read(log, offset, remaining_bytes, at_least_one=first, stop_offset=stop)
             for header, _ in iterate_batches(batches):
                 if header.base_offset < end.offset:
                     raise RefusedError(
@@ -334,14 +346,35 @@ class SourceHandlers:
                         "the copy's end offset is not at a batch boundary",
                     )
                 end = LogEnd(header.next_offset, header.leader_epoch)
-            if log.transactions.needs_filtering:
-                batches = filter_committed(log.transactions, batches, stable).batches
+            if log.transactions.needs_filtering or is_remote(log, offset):
+                batches = filter_committed(store.aborted(log, offset), batches, stable).batches
         return LinkData(
-            0, None, log.log_start_offset, log.high_watermark, log.compaction.cleaned_to,
+            0, None, start, log.high_watermark, log.compaction.cleaned_to,
             log.compaction.forgetting_to, log.settings.importing and stable == log.next_offset, end,
             store.bytes_from(log, end.offset) if end.offset < log.high_watermark else 0, batches,
             log.compaction.cleaning_to,
         )  # fmt: skip
+
+
+def _start_offset(stored: ReplicaLog, requested: LinkPosition, *, is_exact: bool) -> int:
+    """The log's start. DeleteRecords can leave that inside a remote batch, which is copied whole.
+
+    With ``is_exact``, a copy that ends before it gets the base offset of that batch.
+    """
+    log, start = stored.log, stored.log.stored_start_offset
+    if is_exact and requested.offset < start and is_remote(log, start):
+        for header in stored.store.all_headers(log, start, start + 1):
+            return min(start, header.base_offset)
+    return start
+
+
+def _without_records(stored: ReplicaLog, requested: LinkPosition) -> LinkData:
+    """A response that reports the lag, and leaves the copy as it is."""
+    log, end = stored.log, LogEnd(requested.offset, requested.source_epoch)
+    return LinkData(
+        0, None, 0, log.high_watermark, log.compaction.cleaned_to, 0, False, end,
+        stored.store.bytes_from(log, end.offset),
+    )  # fmt: skip
 
 
 def _diverges(stored: ReplicaLog, copy: LogEnd) -> bool:
@@ -349,13 +382,14 @@ def _diverges(stored: ReplicaLog, copy: LogEnd) -> bool:
     log = stored.log
     if copy.offset > log.next_offset:
         return True
-    if common_offset(stored.epochs, log.next_offset, copy) == copy.offset:
+    epochs = stored.epochs if copy.source_epoch < 0 else epoch_history(stored, copy.source_epoch)
+    if common_offset(epochs, log.next_offset, copy) == copy.offset:
         return False
     # A rebuilt replica knows no epochs of records that retention or compaction had removed. So only
     # a batch in the disputed range proves that the logs differ.
-    end = stored.epochs.end_offset_for(copy.source_epoch, log.next_offset).end_offset
+    end = epochs.end_offset_for(copy.source_epoch, log.next_offset).end_offset
     disputed = max(0, min(end, copy.offset - 1))
-    return any(True for _ in stored.store.headers(log, disputed, copy.offset))
+    return any(True for _ in stored.store.all_headers(log, disputed, copy.offset))
 
 
 def _lost_mirrored_records(stored: ReplicaLog, copy: LogEnd, fork: LogEnd) -> bool:
@@ -366,10 +400,10 @@ def _lost_mirrored_records(stored: ReplicaLog, copy: LogEnd, fork: LogEnd) -> bo
     source epoch. A batch in that range without a source epoch must have replaced a lost batch.
     """
     log = stored.log
-    is_before_fork = copy.source_epoch < 0 and log.log_start_offset < copy.offset <= fork.offset
+    is_before_fork = copy.source_epoch < 0 and log.stored_start_offset < copy.offset <= fork.offset
     if not is_before_fork or fork.source_epoch < 0:
         return False
     return all(
-        any(header.source_epoch < 0 for header in stored.store.headers(log, end - 1, end))
+        any(header.source_epoch < 0 for header in stored.store.all_headers(log, end - 1, end))
         for end in (fork.offset, copy.offset)
     )

@@ -23,7 +23,9 @@ from streambus_broker.links.continuity import (
     find_discontinuity,
 )
 from streambus_broker.links.header_scan import in_ranges
+from streambus_broker.log.remote_reads import is_remote, when_downloaded
 from streambus_broker.log.transactions import is_marker
+from streambus_broker.partitions.epoch_history import epoch_history
 from streambus_broker.partitions.truncated_records import TruncatedRecords
 from streambus_protocol import ErrorCode, iterate_batches
 
@@ -69,7 +71,7 @@ class Truncator:
             raise RefusedError(ErrorCode.OFFSET_NOT_AVAILABLE, detail)
         topic = node.state.topics[log.topic]
         assert topic.copy is not None
-        epochs = self._mirror.replica.stored.epochs
+        epochs = await when_downloaded(lambda: epoch_history(self._mirror.replica.stored))
         fork = 0  # the partition was added after the promotion
         if log.partition < len(topic.copy.forks):
             fork = common_offset(epochs, log.next_offset, topic.copy.forks[log.partition])
@@ -95,17 +97,21 @@ class Truncator:
     async def _truncation_offset(self, common: int, source: LinkData) -> int:
         log, offset = self._log, common
         if await self._has_marker(common):
-            boundary = TransactionBoundaryFinder(min(common, log.log_start_offset))
+            boundary = TransactionBoundaryFinder(min(common, log.stored_start_offset))
             async for batches in self._records.slices(0, common):
                 for header, _ in iterate_batches(batches):
                     boundary.take(header)
             offset = boundary.offset
-        if offset < log.next_offset:
+        if is_remote(log, offset):
+            async for batches in self._records.slices(offset, offset + 1):
+                for header, _ in iterate_batches(batches):
+                    offset = min(offset, header.base_offset)
+        elif offset < log.next_offset:
             offset, _, _ = self._node.store.end_after_truncation(log, offset)
         # Compaction may have removed a common record in favour of one that is now truncated.
         compacted = self._compacted_to() > offset
         # Retention here may have deleted records that the new source keeps.
-        shorter = log.log_start_offset > offset
+        shorter = log.stored_start_offset > offset
         return 0 if compacted or shorter or find_discontinuity(offset, 0, source) else offset
 
     def _compacted_to(self) -> int:

@@ -65,7 +65,10 @@ async def add_recovery_info(
         return command
     if is_only_member:
         repaired = sorted(node.repaired.ids & node.replicas.keys())
-        ends = tuple((each, node.replicas[each].stored.log.next_offset) for each in repaired)
+        ends = tuple(
+            (log.partition_id, max(log.next_offset, log.remote.end_offset if log.remote else 0))
+            for log in (node.replicas[each].stored.log for each in repaired)
+        )
         command = replace(command, repaired_ends=ends)
     elif node.config.node_id in node.state.brokers and _has_crashed(node):
         node.cluster_logger.warning(

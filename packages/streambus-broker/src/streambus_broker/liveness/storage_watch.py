@@ -157,7 +157,7 @@ class StorageWatch:
             self._log_starts = None
             return
         logs = (log for log in node.logs.values() if log.topic != COORDINATION_TOPIC)
-        self._log_starts = {log.partition_id: log.log_start_offset for log in logs}
+        self._log_starts = {log.partition_id: log.local_start_offset for log in logs}
         if before is None or not before.items() <= self._log_starts.items():
             try:
                 await node.run_in_thread(node.store.tree.purge)

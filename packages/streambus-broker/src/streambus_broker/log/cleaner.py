@@ -89,7 +89,7 @@ def clean(tree: LSMTree, log: PartitionLog) -> Run[None]:
         sweep = _CleanerPass(
             tree, log, partial(mask_superseded, last=offset_map.by_key), forgets=False
         )
-        yield from sweep.run(log.log_start_offset, stop)
+        yield from sweep.run(log.local_start_offset, stop)
         log.compaction = log.compaction._replace(
             cleaned_to=stop,
             deletions=sweep.kept_tombstones,

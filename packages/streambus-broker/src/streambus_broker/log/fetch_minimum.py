@@ -41,6 +41,8 @@ class FetchMinimum:
         end = log.stable_offset if is_filtered else log.high_watermark
         if offset >= end:
             return False
+        if offset < log.local_start_offset:
+            return offset < log.earliest_offset or not self._store.is_pending(log, offset)
         if self._wanted_bytes <= 1 or offset < log.earliest_offset:
             return True
         try:

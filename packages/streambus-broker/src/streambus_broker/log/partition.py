@@ -1,6 +1,6 @@
 """The state of one partition's log: a pure state machine without I/O; its clock is injected.
 
-Invariants: ``log_start_offset <= high_watermark <= next_offset``; ``start_position <=
+Invariants: ``local_start_offset <= high_watermark <= next_offset``; ``start_position <=
 end_position``; `high_watermark`, `next_offset`, `end_position` and `max_timestamp_ms` never
 decrease while this broker leads the partition.
 
@@ -33,6 +33,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from streambus_broker.config.topics import TopicSettings
+    from streambus_broker.controller.records import RemoteLog
     from streambus_broker.log.compaction import CompactionState
     from streambus_protocol import BatchHeader
 
@@ -74,7 +75,7 @@ class PartitionLog:
         partition_id: Its cluster-wide id, which is never reused. Storage keys begin with this id.
         leader_epoch: Epoch of the leader that writes it now.
         settings: The topic's current settings.
-        log_start_offset: First offset that is kept.
+        local_start_offset: First offset on this broker's disk.
         deleted_to: DeleteRecords has deleted the records before this offset. The offset may be
             inside the first batch, which is kept whole.
         next_offset: Offset that the next record will have (Kafka's log end offset).
@@ -90,6 +91,7 @@ class PartitionLog:
         setbacks: How often committed records were truncated, or the log was reset; its readers must
             then start again.
         compaction: The compaction state.
+        remote: The records in tiered storage, as in the metadata; None if there are none.
         rewrite: The changes that the settings require in a batch before it is appended.
         allows_fast_paths: Whether ``rewrite`` is None, or only checks delays.
         clock_ms: The wall clock. It is read once an hour, unless timestamps are ahead or missing.
@@ -104,7 +106,7 @@ class PartitionLog:
     partition_id: int
     settings: TopicSettings
     leader_epoch: int = 0
-    log_start_offset: int = 0
+    local_start_offset: int = 0
     deleted_to: int = 0
     next_offset: int = 0
     high_watermark: int = 0
@@ -117,6 +119,7 @@ class PartitionLog:
     marked_offset: int = 0
     setbacks: int = 0
     compaction: CompactionState = NO_COMPACTION
+    remote: RemoteLog | None = None
     clock_ms: Callable[[], int] = field(default=_WALL_CLOCK_MS, repr=False)
     is_clock_checked: Callable[[], bool] = field(default=lambda: True, repr=False)
     rewrite: Callable[[bytes, BatchHeader, int], bytes] | None = field(init=False, repr=False)
@@ -140,8 +143,15 @@ class PartitionLog:
 
     @property
     def earliest_offset(self) -> int:
-        """First offset that clients may read."""
-        return max(self.log_start_offset, self.deleted_to)
+        """First offset that clients may read, from either tier."""
+        if self.remote is None:
+            return max(self.local_start_offset, self.deleted_to)
+        return max(min(self.remote.start_offset, self.local_start_offset), self.deleted_to)
+
+    @property
+    def stored_start_offset(self) -> int:
+        """First offset in either tier, including the deleted records of the first local batch."""
+        return min(self.earliest_offset, self.local_start_offset)
 
     @property
     def stable_offset(self) -> int:
@@ -149,7 +159,8 @@ class PartitionLog:
         transactions = self.transactions
         if not transactions.needs_filtering:
             return self.high_watermark
-        return max(self.earliest_offset, transactions.stable_offset(self.high_watermark))
+        stable = transactions.stable_offset(self.high_watermark)
+        return max(self.local_start_offset, self.deleted_to, stable)
 
     @property
     def size_bytes(self) -> int:
@@ -212,15 +223,15 @@ class PartitionLog:
         self.end_position = end_position
         self.max_timestamp_ms = max_timestamp_ms
         self.compaction = self.compaction.truncate(next_offset)
-        self.log_start_offset = min(self.log_start_offset, next_offset)
+        self.local_start_offset = min(self.local_start_offset, next_offset)
         self.start_position = min(self.start_position, end_position)
         self.high_watermark = min(self.high_watermark, next_offset)
 
     def reset_to(self, offset: int) -> None:
         """Record that the log is empty and restarts at ``offset``."""
         self.setbacks += 1
-        self.markers = MarkerIndex()
-        self.log_start_offset = self.next_offset = self.high_watermark = offset
+        self.markers = MarkerIndex(offset)
+        self.local_start_offset = self.next_offset = self.high_watermark = offset
         self.start_position = self.end_position = 0
         self.max_timestamp_ms = -1
         self.compaction = NO_COMPACTION
@@ -274,7 +285,7 @@ class PartitionLog:
 
     def delete_before(self, offset: int, position: int) -> None:
         """Advance the log start to ``offset``, at byte ``position``, after a deletion."""
-        self.log_start_offset = max(self.log_start_offset, min(offset, self.high_watermark))
+        self.local_start_offset = max(self.local_start_offset, min(offset, self.high_watermark))
         self.start_position = max(self.start_position, min(position, self.end_position))
         if self.transactions.needs_filtering:
-            self.transactions.prune_before(self.log_start_offset)
+            self.transactions.prune_before(self.local_start_offset)

@@ -67,6 +67,11 @@ def write_empty_snapshot(tree: LSMTree, log: PartitionLog, offset: int) -> None:
     log.marked_offset = offset
 
 
+def snapshot_at_start(offset: int, producers: bytes) -> bytes:
+    """Encode a snapshot at a log's local start, where no transaction is undecided."""
+    return bytes(msgpack.packb([offset, producers]))
+
+
 def load_producer_snapshot(marks: LogStateReader, log: PartitionLog) -> tuple[int, int] | None:
     """Load a log's producer snapshot.
 
@@ -94,15 +99,15 @@ def load_producer_snapshot(marks: LogStateReader, log: PartitionLog) -> tuple[in
         snapshot_offset > log.next_offset
     ):  # the log lost its tail, so the snapshot is ahead of the log
         _clear_state(log)
-        snapshot_offset = log.log_start_offset
-    log.markers = MarkerIndex(snapshot_offset)
+        snapshot_offset = log.local_start_offset
+    log.markers = MarkerIndex(max(snapshot_offset, log.local_start_offset))
     return watermark, snapshot_offset
 
 
 def _clear_state(log: PartitionLog) -> None:
     log.producers.clear()
     log.transactions.clear()
-    log.markers = MarkerIndex()
+    log.markers = MarkerIndex(log.local_start_offset)
 
 
 def replay_producer_state(tree: LSMTree, log: PartitionLog, offset: int) -> None:

@@ -42,7 +42,7 @@ def find_expired(log: PartitionLog, now_ms: int | None) -> Expiry | None:
     settings = log.settings
     if settings.importing:
         return None
-    if log.log_start_offset >= log.high_watermark or "delete" not in settings.cleanup_policy:
+    if log.local_start_offset >= log.high_watermark or "delete" not in settings.cleanup_policy:
         return None
     before_timestamp_ms = excess_bytes = None
     if settings.retention_ms >= 0 and now_ms is not None:

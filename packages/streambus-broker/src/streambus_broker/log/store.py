@@ -2,6 +2,9 @@
 
 Cost: an append is one write to the tree. A read at the end of a log touches memory only. A search
 (by time, by size) reads O(log n) batches and decodes none of them.
+
+Below a tiered log's local start, `read`, `all_headers` and the searches by time ask the remote
+reader, and may raise RemotePendingError or RemoteReadError: see `log.remote_reads`.
 """
 
 from __future__ import annotations
@@ -10,7 +13,7 @@ import struct
 from itertools import takewhile
 from typing import TYPE_CHECKING
 
-from streambus_broker.errors import StoredStateError
+from streambus_broker.errors import RemoteReadError, StoredStateError
 from streambus_broker.log.compaction import (
     NO_COMPACTION,
     NO_EXTENT,
@@ -36,19 +39,20 @@ from streambus_broker.log.keys import (
     state_key,
 )
 from streambus_broker.log.mark_reader import LogStateReader
-from streambus_broker.log.partition import NO_TIMESTAMP
 from streambus_broker.log.producer_snapshots import (
     load_producer_snapshot,
     replay_producer_state,
     update_producer_state,
 )
+from streambus_broker.log.remote_reads import is_remote
 from streambus_broker.log.tail import TailCache
+from streambus_broker.log.time_search import FoundRecord, find_in_batch
 from streambus_broker.log.transactions import TRANSACTIONAL
 from streambus_protocol import (
     BatchHeader,
+    ErrorCode,
     NamedTuple,
     ProtocolError,
-    decode_columns,
     read_batch_header,
 )
 from streambus_storage import WriteBatch
@@ -57,7 +61,9 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 
     from streambus_broker.log.partition import PartitionLog
+    from streambus_broker.log.remote_reads import RemoteReads
     from streambus_broker.log.retention import Expiry
+    from streambus_broker.log.transactions import AbortedBatches
     from streambus_storage import LSMTree
 
 
@@ -90,14 +96,6 @@ A seek costs as much as several iterator steps.
 """
 
 
-class FoundRecord(NamedTuple):
-    """A record that a search by time found."""
-
-    offset: int
-    timestamp_ms: int
-    leader_epoch: int
-
-
 class LogStore:
     """All partition logs of one broker, on one tree."""
 
@@ -108,6 +106,7 @@ class LogStore:
         self.tail = TailCache(tail_cache_bytes)
         self.tail_reads = 0
         self.tree_reads = 0
+        self.remote: RemoteReads | None = None
 
     # --- recovery and removal ------------------------------------------------------------------
 
@@ -136,11 +135,11 @@ class LogStore:
                 "restore it from a backup",
             ) from exc
         if first is None or last is None:
-            log.log_start_offset = log.next_offset = mark.next_offset
+            log.local_start_offset = log.next_offset = mark.next_offset
             log.start_position = log.end_position = mark.end_position
             log.max_timestamp_ms = mark.max_timestamp_ms
         else:
-            log.log_start_offset = mark.log_start_offset
+            log.local_start_offset = mark.log_start_offset
             log.start_position = first.position
             log.next_offset = last.header.next_offset
             log.end_position = _end_position(last, compaction)
@@ -178,7 +177,7 @@ class LogStore:
             mark = load_producer_snapshot(self.marks, log)
         except ValueError:
             mark = None  # the state can be rebuilt from the log
-        snapshot_offset = log.log_start_offset if mark is None else mark[1]
+        snapshot_offset = log.local_start_offset if mark is None else mark[1]
         if snapshot_offset < log.next_offset:
             replay_producer_state(self.tree, log, snapshot_offset)
         log.marked_offset = snapshot_offset
@@ -242,6 +241,10 @@ class LogStore:
             StorageError: The tree cannot be read.
         """
         stop = log.high_watermark if stop_offset is None else stop_offset
+        if offset < log.local_start_offset and is_remote(log, offset):
+            batches = self.remote_reader().read(log, offset, stop, bytes_max, at_least_one)
+            if batches is not None:
+                return batches
         values = self.tail.read(log.partition_id, offset, stop, bytes_max)
         if values is not None:
             self.tail_reads += 1
@@ -252,6 +255,27 @@ class LogStore:
             return b"".join([memoryview(value)[TOTALS_BYTES:] for value in values])
         self.tree_reads += 1
         return self._read_tree(log, offset, stop, bytes_max, at_least_one)
+
+    def aborted(self, log: PartitionLog, offset: int) -> AbortedBatches:
+        """The filter for the batches that `read` has just returned for an offset."""
+        if is_remote(log, offset):
+            return self.remote_reader().aborted(log, offset)
+        return log.transactions
+
+    def is_pending(self, log: PartitionLog, offset: int) -> bool:
+        """Whether a read has to wait for a download, after which the log's fetches are woken."""
+        remote = self.remote
+        return remote is not None and is_remote(log, offset) and remote.is_pending(log, offset)
+
+    def remote_reader(self) -> RemoteReads:
+        """Return the reader of remote records.
+
+        Raises:
+            RemoteReadError: This broker has not opened the store yet.
+        """
+        if self.remote is None:
+            raise RemoteReadError(ErrorCode.STORAGE_FAILED, "the tier's store is not open yet")
+        return self.remote
 
     def _read_tree(
         self, log: PartitionLog, offset: int, stop: int, bytes_max: int, at_least_one: bool
@@ -288,19 +312,18 @@ class LogStore:
         Raises:
             StorageError: The tree cannot be read.
         """
+        if is_remote(log, 0) and (hit := self.remote_reader().find_timestamp(log, timestamp_ms)):
+            return hit
         found = self._bisect_batches(log, lambda batch: batch.max_timestamp_ms >= timestamp_ms)
         if found is None:
             return None
         # Usually the first batch matches, unless a later timestamp was deleted with the log's head.
-        for batch in self._iter_batches(log, found.base_offset):
-            header, first = batch.header, max(batch.base_offset, log.earliest_offset)
-            if header.max_timestamp_ms == NO_TIMESTAMP and first < header.next_offset:
-                return FoundRecord(first, batch.max_timestamp_ms, header.leader_epoch)  # by arrival
-            if header.max_timestamp_ms >= timestamp_ms and not is_control(header):
-                columns = decode_columns(memoryview(batch.value)[TOTALS_BYTES:])
-                for offset, record_ms in zip(columns.offsets, columns.timestamps_ms, strict=True):
-                    if record_ms >= timestamp_ms and offset >= log.earliest_offset:
-                        return FoundRecord(offset, record_ms, header.leader_epoch)
+        for batch in self.iter_batches(log, found.base_offset):
+            data, start = memoryview(batch.value)[TOTALS_BYTES:], log.earliest_offset
+            if hit := find_in_batch(
+                batch.header, data, batch.max_timestamp_ms, start, timestamp_ms
+            ):
+                return hit
         return None
 
     def find_max_timestamp(self, log: PartitionLog) -> FoundRecord | None:
@@ -308,12 +331,13 @@ class LogStore:
 
         Cost: as `find_timestamp`, unless that record was deleted: then every batch is examined.
         """
-        if log.log_start_offset >= log.high_watermark:
+        if log.earliest_offset >= log.high_watermark:
             return None
-        found = self.find_timestamp(log, log.max_timestamp_ms)
+        times_ms = [self.remote_reader().max_timestamp_ms(log)] if is_remote(log, 0) else []
+        found = self.find_timestamp(log, max([log.max_timestamp_ms, *times_ms]))
         if found is None:
-            walk = self._iter_batches(log, log.log_start_offset)
-            times_ms = [one.header.max_timestamp_ms for one in walk if not is_control(one.header)]
+            walk = self.iter_batches(log, log.local_start_offset)
+            times_ms += [one.header.max_timestamp_ms for one in walk if not is_control(one.header)]
             found = self.find_timestamp(log, max(times_ms)) if times_ms else None
         return found
 
@@ -350,7 +374,7 @@ class LogStore:
         compaction, lag_ms = log.compaction, log.settings.min_compaction_lag_ms
         start_position = max(log.start_position, compaction.clean_position)
         first = self._first_batch_from(
-            log.partition_id, max(compaction.cleaned_to, log.log_start_offset)
+            log.partition_id, max(compaction.cleaned_to, log.local_start_offset)
         )
         stop, position = stable_offset, log.end_position
         if lag_ms:
@@ -371,7 +395,15 @@ class LogStore:
         Raises:
             StorageError: Nothing was deleted.
         """
-        offset, position = log.log_start_offset, log.start_position
+        return self.delete_before(log, *self.start_after(log, expiry))
+
+    def start_after(self, log: PartitionLog, expiry: Expiry) -> tuple[int, int]:
+        """The offset and position at which the local log would start after `expire`.
+
+        Raises:
+            StorageError: The tree cannot be read.
+        """
+        offset, position = log.local_start_offset, log.start_position
         if expiry.before_timestamp_ms is not None:
             bound_ms = expiry.before_timestamp_ms
             first_retained = self._first_batch_from(
@@ -389,7 +421,7 @@ class LogStore:
         if expiry.excess_bytes is not None:
             first_retained = self._first_batch_past_size(log, expiry.excess_bytes)
             offset, position = max((offset, position), self._new_log_start(first_retained, log))
-        return self.delete_before(log, offset, position)
+        return offset, position
 
     def _first_batch_past_size(self, log: PartitionLog, size_bytes: int) -> StoredBatch | None:
         """Find the first readable batch that ends beyond the given size from the log's start.
@@ -401,7 +433,7 @@ class LogStore:
             return self._bisect_batches(
                 log, lambda batch: batch.position + batch.header.length > bound
             )
-        for batch in self._iter_batches(log, log.log_start_offset):
+        for batch in self.iter_batches(log, log.local_start_offset):
             size_bytes -= batch.header.length
             if size_bytes < 0:
                 return batch
@@ -413,14 +445,14 @@ class LogStore:
         Raises:
             StorageError: Nothing was deleted.
         """
-        if offset <= log.log_start_offset:
+        if offset <= log.local_start_offset:
             return 0
         freed_bytes = position - log.start_position
         mark = LogStartState(offset, log.next_offset, log.end_position, log.max_timestamp_ms)
         batch = WriteBatch()
         compaction = log.compaction
         if compaction.clean_position > log.start_position:  # positions include deleted bytes
-            walk = self._iter_batches(log, log.log_start_offset)
+            walk = self.iter_batches(log, log.local_start_offset)
             deleted = takewhile(lambda each: each.base_offset < offset, walk)
             deleted_bytes = sum(each.header.length for each in deleted)
             left_bytes = max(0, compaction.clean_bytes - deleted_bytes)
@@ -472,6 +504,12 @@ class LogStore:
         finally:
             found.close()
 
+    def all_headers(self, log: PartitionLog, start: int, stop: int) -> Iterator[BatchHeader]:
+        """Like `headers`, but including remote batches; each chunk may raise as `read` does."""
+        if is_remote(log, start):
+            yield from self.remote_reader().headers(log, start, stop)
+        yield from self.headers(log, start, stop)
+
     def last_header(self, log: PartitionLog) -> BatchHeader | None:
         """Return the header of a log's last batch; None if it has none.
 
@@ -482,11 +520,15 @@ class LogStore:
         return None if last is None else last.header
 
     def bytes_from(self, log: PartitionLog, offset: int) -> int:
-        """Count a log's bytes from an offset on; an upper bound if it is compacted.
+        """Count a log's bytes from an offset on; an estimate if they are compacted or remote.
 
         Raises:
             StorageError: The tree cannot be read.
         """
+        if (remote := log.remote) is not None and offset < log.local_start_offset:
+            count = max(0, log.local_start_offset - max(offset, remote.start_offset))
+            total = remote.end_offset - remote.start_offset
+            return log.size_bytes + remote.size_bytes * count // total
         first = (
             self._first_batch_from(log.partition_id, offset) if offset < log.next_offset else None
         )
@@ -506,15 +548,15 @@ class LogStore:
                 if last.base_offset
                 else None
             )
-        if last is None or last.header.next_offset <= log.log_start_offset:
-            return min(offset, log.log_start_offset), log.start_position, -1
+        if last is None or last.header.next_offset <= log.local_start_offset:
+            return min(offset, log.local_start_offset), log.start_position, -1
         return last.header.next_offset, _end_position(last, log.compaction), last.max_timestamp_ms
 
     def _bisect_batches(
         self, log: PartitionLog, holds: Callable[[StoredBatch], bool]
     ) -> StoredBatch | None:
         """Binary search for the first readable batch that satisfies a monotonic condition."""
-        low, high = log.log_start_offset, log.high_watermark
+        low, high = log.local_start_offset, log.high_watermark
         found: StoredBatch | None = None
         while low < high:
             middle = (low + high) // 2
@@ -558,7 +600,7 @@ class LogStore:
         finally:
             found.close()
 
-    def _iter_batches(self, log: PartitionLog, base_offset: int) -> Iterator[StoredBatch]:
+    def iter_batches(self, log: PartitionLog, base_offset: int) -> Iterator[StoredBatch]:
         """Walk over the readable batches from a batch boundary on."""
         stop = batch_key(log.partition_id, log.high_watermark)
         found = self.tree.scan(batch_key(log.partition_id, base_offset), stop)

@@ -15,7 +15,7 @@ A marker's header holds all its data: the transaction in ``producer_id``, the ou
 from __future__ import annotations
 
 from bisect import bisect_right
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Protocol
 
 import msgpack
 
@@ -44,6 +44,13 @@ class CompletedTransaction(NamedTuple):
     marker_offset: int
     first_offset: int
     transaction_id: int
+
+
+class AbortedBatches(Protocol):
+    """Knows which transactional batches of a part of a log were aborted."""
+
+    def is_aborted(self, transaction_id: int, offset: int, /) -> bool:
+        """Whether a transaction's batch at this offset was aborted."""
 
 
 class PartitionTransactions:
@@ -202,7 +209,7 @@ class CommittedBatches(NamedTuple):
 
 
 def filter_committed(
-    transactions: PartitionTransactions, batches: bytes, stable_offset: int
+    transactions: AbortedBatches, batches: bytes, stable_offset: int
 ) -> CommittedBatches:
     """Filter out aborted batches, and all batches from the stable offset on."""
     kept: list[memoryview] = []

@@ -49,7 +49,7 @@ def progress_of(node: Node, replica: Replica) -> PartitionReplicas:
         copied_bytes = 0
         if offset >= log.next_offset:
             copied_bytes = total_bytes
-        elif offset > log.log_start_offset:
+        elif offset > log.local_start_offset:
             position = node.store.end_after_truncation(log, offset)[1]
             copied_bytes = max(0, position - log.start_position)
         rate = node.fetch_sessions.rates.get((log.partition_id, broker_id))

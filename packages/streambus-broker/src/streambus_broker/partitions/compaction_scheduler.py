@@ -101,7 +101,7 @@ class Compactor:
                     compacts = log.settings.compacts and not log.settings.importing
                     with suppress(RefusedError):  # this broker is losing the leadership
                         compact_to(node, replica, replica.leading.follower_compaction)
-                        if now_ms is not None and compacts:
+                        if now_ms is not None and compacts and not node.is_tiered(log):
                             self._maybe_schedule(replica, now_ms)
                     if compacts:
                         await asyncio.sleep(0)

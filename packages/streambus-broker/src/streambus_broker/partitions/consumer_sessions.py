@@ -43,8 +43,8 @@ class CachedPartition:
         slot: The partition's index in the protocol's response encoder.
         log: The log whose changes this entry is subscribed to; None before the first successful
             read.
-        offsets: The readable end, log start and high watermark at the last read; None if that read
-            failed, or before the first read.
+        offsets: The readable end, log start and high watermark at the last read; None before the
+            first read, and None or negative after a failed one.
     """
 
     __slots__ = ("log", "offsets", "slot", "wanted")

@@ -26,8 +26,16 @@ def shorten(node: Node, log: PartitionLog, offset: int) -> None:
             in the batch containing ``offset`` are still visible.
     """
     node.waits.sessions.mark_changed(log.partition_id)
+    if node.is_tiered(log):  # its local start does not say which records are deleted
+        hide_before(node, log, offset)
     node.store.advance_log_start(log, offset)
     if offset > log.earliest_offset:
+        hide_before(node, log, offset)
+
+
+def hide_before(node: Node, log: PartitionLog, offset: int) -> None:
+    """Hide the records before ``offset`` in both tiers; raises `StorageError`."""
+    if offset > log.deleted_to:
         node.store.tree.put(deleted_key(log.partition_id), offset.to_bytes(8))
         log.deleted_to = offset
 

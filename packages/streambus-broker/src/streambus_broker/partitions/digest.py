@@ -56,10 +56,10 @@ async def compute_digest(
             ErrorCode.UNKNOWN_PARTITION, "this broker holds no replica of the partition"
         )
     start, stop = request.start_offset, min(request.stop_offset, log.next_offset)
-    if start < stop and start < log.log_start_offset:
+    if start < stop and start < log.local_start_offset:
         return _problem(
             ErrorCode.OFFSET_OUT_OF_RANGE,
-            f"offset {start} is out of range: the log starts at {log.log_start_offset}",
+            f"offset {start} is out of range: the log starts at {log.local_start_offset}",
         )
     digest, batches, size_bytes, position = xxhash.xxh3_64(), 0, 0, start
     before = log.compaction
@@ -125,8 +125,10 @@ def comparable_from(log: PartitionLog) -> int:
     has yet to run.
     """
     if log.compaction.is_due(log.high_watermark):
-        return max(log.log_start_offset, log.compaction.committed_mark(log.high_watermark).clean_to)
-    return log.log_start_offset
+        return max(
+            log.local_start_offset, log.compaction.committed_mark(log.high_watermark).clean_to
+        )
+    return log.local_start_offset
 
 
 def is_equally_compacted(log: PartitionLog, found: ReplicaDigestResponse, start: int) -> bool:

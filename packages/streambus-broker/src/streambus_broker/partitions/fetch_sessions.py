@@ -129,12 +129,17 @@ class FetchSessions:
         session.bytes_max = min(request.bytes_max, _RESPONSE_BYTES_MAX)
         for partition_id in request.forgotten:
             self._remove_from_session(session, partition_id)
-        errors = []
+        errors, state_bytes = [], 0
         for position in request.partitions:
             response = self._update_position(session, position, request.metadata_index)
             if response is not None:
+                size_bytes = len(response.batches)  # producer state, see `_out_of_range`
+                if state_bytes + size_bytes > _RESPONSE_BYTES_MAX // 2:
+                    retry = _error(position, ErrorCode.OFFSET_NOT_AVAILABLE)
+                    response = retry if state_bytes else response._replace(batches=b"")
+                state_bytes += len(response.batches)
                 errors.append(response)
-        responses = errors + self._read_partitions(session)
+        responses = errors if state_bytes else errors + self._read_partitions(session)
         if responses or not request.wait_max_ms:
             responses += self._watermarks(session)
             return ReplicaFetchResponse(0, None, tuple(responses))
@@ -204,16 +209,16 @@ class FetchSessions:
         diverging = epochs.divergence(position.offset, position.last_epoch, log.next_offset)
         if diverging is not None and diverging.end_offset >= 0:
             return ReplicaData(
-                partition_id, 0, log.leader_epoch, log.high_watermark, log.log_start_offset,
+                partition_id, 0, log.leader_epoch, log.high_watermark, log.local_start_offset,
                 diverging.epoch, diverging.end_offset, b"",
             )  # fmt: skip
         if diverging is not None or not (
-            log.log_start_offset <= position.offset <= log.next_offset
+            log.local_start_offset <= position.offset <= log.next_offset
         ):
-            return _error(position, ErrorCode.OFFSET_OUT_OF_RANGE, log.log_start_offset)
+            return _out_of_range(position, log)
         end = None if position.last_epoch == NO_EPOCH else position.offset
         if not replica.leading.copies.may_resume(session.broker_id, end, log.compaction):
-            return _error(position, ErrorCode.OFFSET_OUT_OF_RANGE, log.log_start_offset)
+            return _out_of_range(position, log)
         if position.clean_to and end and 0 <= position.forget_to <= position.clean_to <= end:
             extent = CompactionExtent(position.clean_to, position.forget_to)
             replica.leading.follower_compaction = extent.union(replica.leading.follower_compaction)
@@ -423,11 +428,11 @@ class FetchSessions:
                 limit_bytes = min(each for each in (limit_bytes, *allowed) if each is not None)
                 if not limit_bytes:
                     continue
-            if position.offset < log.log_start_offset:  # deleted after the follower requested it
+            if position.offset < log.local_start_offset:  # deleted after the follower requested it
                 del session.due[partition_id]
-                responses.append(
-                    _error(position, ErrorCode.OFFSET_OUT_OF_RANGE, log.log_start_offset)
-                )
+                # Producer state may not fit into this response, so the follower asks again.
+                retry = _error(position, ErrorCode.OFFSET_NOT_AVAILABLE)
+                responses.append(retry if log.remote else _out_of_range(position, log))
                 continue
             try:
                 batches = b"" if position.offset == log.next_offset else node.store.read(
@@ -493,6 +498,18 @@ def _data(
         batches,
         marks,
     )
+
+
+def _out_of_range(position: ReplicaPosition, log: Any) -> ReplicaData:
+    """Restart a follower at the local start, with the start and producers of any remote records.
+
+    The follower may be in sync, and be elected, before it gets another response.
+    """
+    error = _error(position, ErrorCode.OFFSET_OUT_OF_RANGE, log.local_start_offset)
+    if log.remote is None:
+        return error
+    producers = log.producers.encode_before(log.local_start_offset)
+    return error._replace(high_watermark=log.earliest_offset, batches=producers)
 
 
 def _error(position: ReplicaPosition, code: ErrorCode, log_start_offset: int = -1) -> ReplicaData:

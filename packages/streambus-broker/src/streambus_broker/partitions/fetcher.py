@@ -15,7 +15,7 @@ from streambus_broker.controller.election import min_in_sync_of
 from streambus_broker.controller.truncations import first_lost_offset
 from streambus_broker.network.peers import PeerConnection, PeerError, connect
 from streambus_broker.partitions.compaction_marks import store_marks
-from streambus_broker.partitions.delete_records import shorten
+from streambus_broker.partitions.delete_records import hide_before, shorten
 from streambus_broker.partitions.epochs import NO_EPOCH
 from streambus_broker.partitions.follower import (
     Append,
@@ -302,8 +302,9 @@ class Fetcher:
                     if drops_epoch and node.state.cluster.level >= Feature.LOSS_REPORTS.level:
                         self.remove_partition(action.partition_id)
                         node.stamps.pause_fetching(action.partition_id)
-                case TruncateFully(_, offset):
-                    self._discard(replica, offset)
+                case TruncateFully(_, offset, deleted_to, producers):
+                    self._discard(replica, offset, producers)
+                    hide_before(node, log, min(offset, deleted_to))
                     self._update_position(replica)
         except StorageError as error:
             node.storage.record_failure("follow", error)
@@ -345,7 +346,8 @@ class Fetcher:
         known = self.session.partitions.get(replica.partition_id)
         if known is None or not known.log_start < log_start <= log.high_watermark:
             return
-        if log_start > log.earliest_offset:
+        # The metadata here may not show the leader's remote records yet.
+        if log_start > (log.deleted_to if node.is_tiered(log) else log.earliest_offset):
             shorten(node, log, log_start)
         known.log_start = log_start
         progress = ReplicaDurable(replica.partition_id, known.leader_epoch, 0, log_start)
@@ -375,12 +377,12 @@ class Fetcher:
 
         node.durability.when_durable(node.store.tree.last_sequence, synced)
 
-    def _discard(self, replica: Replica, offset: int) -> None:
+    def _discard(self, replica: Replica, offset: int, producers: bytes = b"") -> None:
         self._node.cluster_logger.info(
             "follow", "replica discards its log to resync", topic=replica.topic,
             partition=replica.partition, offset=offset,
         )  # fmt: skip
-        replica.stored.truncate_fully(offset)
+        replica.stored.truncate_fully(offset, producers)
 
     def _may_lack_mark(self, replica: Replica) -> bool:
         """Whether the log may be a partial copy of a compacted log whose end was lost since.

@@ -80,6 +80,8 @@ class TruncateFully(NamedTuple):
 
     partition_id: int
     log_start_offset: int
+    deleted_to: int = -1  # the leader's earliest offset, if it has remote records
+    producers: bytes = b""  # the producer state of those records
 
 
 Action = Append | Truncate | TruncateFully
@@ -248,7 +250,9 @@ class FollowerFetchSession:
     ) -> Action | None:
         partition_id = response.partition_id
         if response.error == ErrorCode.OFFSET_OUT_OF_RANGE:
-            return TruncateFully(partition_id, response.log_start_offset)
+            return TruncateFully(
+                partition_id, response.log_start_offset, response.high_watermark, response.batches
+            )
         if response.error:
             # Either side's metadata may be stale: retry a little later.
             self.back_off(partition_id, now_s)

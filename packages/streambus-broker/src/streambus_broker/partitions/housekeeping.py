@@ -74,7 +74,7 @@ class Housekeeping:
                     topic=log.topic,
                     partition=log.partition,
                     deleted_bytes=deleted_bytes,
-                    log_start_offset=log.log_start_offset,
+                    log_start_offset=log.local_start_offset,
                 )
             rest_s += min(_REST_RATIO * (node.steady_s() - began_s), share_s, _REST_S_MAX)
             pause_s = rest_s if rest_s >= _REST_S_MIN else 0
@@ -84,8 +84,10 @@ class Housekeeping:
     async def _expire(self, log: PartitionLog, now_ms: int | None) -> int:
         """Delete a log's expired records, waiting out write stalls; return how many bytes."""
         node = self._node
-        while node.logs.get((log.topic, log.partition)) is log and (
-            expiry := find_expired(log, now_ms)
+        while (
+            node.logs.get((log.topic, log.partition)) is log
+            and not node.is_tiered(log)  # see `tiering.retention`
+            and (expiry := find_expired(log, now_ms))
         ):
             with contextlib.suppress(WriteStallError):
                 return node.store.expire(log, expiry)

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING
 
 from streambus_broker.errors import RefusedError
 from streambus_broker.log.compaction import check_mark, is_control
+from streambus_broker.log.remote_reads import when_downloaded
 from streambus_broker.log.transactions import is_marker
 from streambus_broker.partitions.append import check_min_isr, require_leader
 from streambus_broker.partitions.delete_records import shorten
@@ -163,7 +164,7 @@ async def import_batches(node: Node, replica: Replica, request: ImportRequest) -
         )
     existing: list[BatchHeader] = []
     if start < log.next_offset:
-        existing = list(stored.store.headers(log, start, request.end_offset))
+        existing = await _stored_headers(node, log, start, request.end_offset)
     missing = missing_batches(batches, start, log.next_offset, existing, verbatim=request.verbatim)
     end = LogEnd(request.end_offset, request.source_epoch)
     await append_imported(node, replica, missing, end, deadline_s, verbatim=request.verbatim)
@@ -172,6 +173,18 @@ async def import_batches(node: Node, replica: Replica, request: ImportRequest) -
     await _wait_for_commit(node, replica, request.end_offset, deadline_s)
     if request.log_start_offset > log.earliest_offset:
         shorten(node, log, min(request.log_start_offset, log.high_watermark))
+
+
+async def _stored_headers(
+    node: Node, log: PartitionLog, start: int, stop: int
+) -> list[BatchHeader]:
+    found: list[BatchHeader] = []
+
+    def read_rest() -> None:
+        found.extend(node.store.all_headers(log, found[-1].next_offset if found else start, stop))
+
+    await when_downloaded(read_rest)
+    return found
 
 
 async def append_imported(

@@ -94,6 +94,9 @@ class RecordRescue(Protocol):
         Returns False if there are no such records.
         """
 
+    def restart_log(self, replica: Replica) -> None:
+        """Start moving an elected replica's log to the remote end; it leads afterwards."""
+
 
 class FollowerSide(Protocol):
     """The follower's side of replication; implemented by `Fetchers`."""

@@ -30,6 +30,7 @@ from streambus_broker.config.listeners import DEFAULT, KAFKA
 from streambus_broker.controller.common_time import ClusterClock
 from streambus_broker.controller.election import min_in_sync_of
 from streambus_broker.controller.lease import NEVER_S
+from streambus_broker.controller.link_records import REWINDING
 from streambus_broker.controller.settings import effective_value
 from streambus_broker.errors import RefusedError
 from streambus_broker.log.delayed_fetch import FetchPurgatory
@@ -48,6 +49,7 @@ from streambus_broker.log.retention import RetentionClock
 from streambus_broker.partitions.backlog import SLICE_PARTITIONS, Backlog
 from streambus_broker.partitions.consumer_sessions import SessionCache
 from streambus_broker.partitions.disk_guard import DiskGuard
+from streambus_broker.partitions.remote_end import continues_remote
 from streambus_broker.partitions.repaired import RepairedLogs
 from streambus_broker.partitions.replica import NO_BROKER, PendingSync, Replica
 from streambus_broker.partitions.replica_log import ReplicaLog, stored_partitions
@@ -140,7 +142,7 @@ class Node:
         may_have_strays: Whether `remove_stray_partitions` still has to delete unassigned
             partitions. True after startup, and after storage refused such a deletion.
         rewind_failed: Whether a replica is idle because a truncation required by a cluster link
-            failed.
+            or by the remote log failed.
         retention_deleted_bytes: Bytes that retention has deleted since the start.
         compaction_removed_bytes: Bytes that compaction has removed from logs since the start.
     """
@@ -281,6 +283,13 @@ class Node:
             return None
         return self.common_time.clamp_to_median(self.local_time_ms(), self.steady_s())
 
+    def is_tiered(self, log: PartitionLog) -> bool:
+        """Whether a log has remote records, or may get some at any time."""
+        tier = self.state.tier
+        return tier is not None and (
+            log.remote is not None or (log.settings.is_tiered and not tier.is_suspended)
+        )
+
     def find_replica(self, topic: str, partition: int) -> Replica | None:
         """This broker's replica of a partition, leader or follower; None if it has none."""
         log = self.logs.get((topic, partition))
@@ -334,6 +343,7 @@ class Node:
         self.backlog.finish()
         for notify in self._subscribers:
             notify(changes)
+        self._apply_remote_logs(changes.remote_logs or ())
         self.fetch_sessions.brokers_changed(changes.brokers)
         for topic in deleted:
             self._applied_topics.pop(topic.name, None)
@@ -352,6 +362,11 @@ class Node:
             self._apply_settings()
         self.server.flush_soon()
 
+    def _apply_remote_logs(self, partition_ids: Iterable[int]) -> None:
+        for partition_id in partition_ids:
+            if replica := self.replicas.get(partition_id):
+                replica.stored.log.remote = self.state.remote_logs.get(partition_id)
+
     def _apply_settings(self) -> None:
         """Apply the cluster-wide settings."""
         self.replica_throttles.apply_settings()
@@ -365,6 +380,7 @@ class Node:
         self.backlog.finish()
         for notify in self._subscribers:
             notify(None)
+        self._apply_remote_logs(self.replicas)
         self.settings.refresh()
         self._apply_settings()
         self._applied_topics.clear()  # treat every partition as changed
@@ -399,6 +415,11 @@ class Node:
                 del updates[-SLICE_PARTITIONS:]
             self._apply_partitions(topic, updates)
         return count
+
+    def apply_role(self, replica: Replica) -> None:
+        """Apply a replica's metadata again, now that its log is ready."""
+        topic = self._applied_topics[replica.topic]
+        self._apply_deferred(topic, [(replica.partition, replica.record)])
 
     def _apply_deferred(
         self, topic: TopicRecord, updates: list[tuple[int, PartitionRecord]]
@@ -449,6 +470,7 @@ class Node:
             record.partition_id,
             settings,
             leads=False,
+            remote=self.state.remote_logs.get(record.partition_id),
             producers=ProducerStates(self.producer_limits),
             clock_ms=self.arrival_ms,
             is_clock_checked=lambda: self.common_time.now_ms(self.steady_s()) is not None,
@@ -472,6 +494,8 @@ class Node:
         if record.partition_epoch != before.partition_epoch:
             replica.changed_index = self.state.index
         registration = self.registration if self._rewind(replica, topic) else None
+        if registration is not None and not self._continue_remote(replica):
+            registration = None
         if registration is None or record.leader != registration.broker_id:
             if replica.leading is not None:
                 replica.stop_leading(f"broker {record.leader} now leads the partition")
@@ -524,6 +548,39 @@ class Node:
                     replica.stored.erase(drop.ranges, drop.first_epoch)
             if (cut := copy.cuts.get(replica.partition)) is not None:
                 replica.stored.rewind(cut.offset, cut.first_epoch)
+                if self._has_stale_start(replica, is_rewinding=copy.state == REWINDING):
+                    replica.stored.truncate(cut.offset)
+        except StorageError as error:
+            self.storage.record_failure("rewind", error)
+            self.rewind_failed = True
+            return False
+        return True
+
+    def _has_stale_start(self, replica: Replica, *, is_rewinding: bool) -> bool:
+        """Whether an empty replica may start after remote records that a link has discarded.
+
+        A rebuilt replica without records has no leader epochs that would show this.
+        """
+        log = replica.stored.log
+        if self.state.tier is None or replica.stored.epochs.epochs or not self.is_caught_up:
+            return False
+        if is_rewinding:
+            return True
+        has_gap = log.next_offset > max(log.deleted_to, log.remote.end_offset if log.remote else 0)
+        return has_gap and self.config.node_id not in replica.record.in_sync
+
+    def _continue_remote(self, replica: Replica) -> bool:
+        """Fit a newly elected replica's log to the remote log; return whether that is done."""
+        log = replica.stored.log
+        if log.remote is None or replica.leading or replica.record.leader != self.config.node_id:
+            return True
+        try:
+            if not continues_remote(replica.stored):
+                self.fetchers.rescues.restart_log(replica)
+                return False
+            log.advance_high_watermark(log.remote.end_offset)
+            if replica.partition_id in self.repaired.ids:  # its gaps would hide remote records
+                self.store.advance_log_start(log, log.remote.end_offset)
         except StorageError as error:
             self.storage.record_failure("rewind", error)
             self.rewind_failed = True

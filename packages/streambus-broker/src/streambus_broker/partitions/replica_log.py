@@ -29,10 +29,12 @@ from streambus_broker.log.marker_index import MarkerIndex
 from streambus_broker.log.producer_snapshots import (
     load_producer_snapshot,
     replay_producer_state,
+    snapshot_at_start,
     store_mark,
     update_producer_state,
     write_empty_snapshot,
 )
+from streambus_broker.log.producers import ProducerStates
 from streambus_broker.partitions.epochs import LeaderEpochs
 from streambus_protocol import COORDINATION_TOPIC, NamedTuple, check_batch
 from streambus_protocol.errors import CorruptBatchError
@@ -108,7 +110,7 @@ class ReplicaLog:
                 self.epochs = LeaderEpochs.decode(stored)
                 self.epochs.truncate_from_end(log.next_offset)
             watermark, snapshot_offset = (
-                load_producer_snapshot(marks, log) or (log.log_start_offset,) * 2
+                load_producer_snapshot(marks, log) or (log.local_start_offset,) * 2
             )
         except ValueError as exc:
             raise StoredStateError(
@@ -116,7 +118,8 @@ class ReplicaLog:
                 f"the state kept beside {log.topic}[{log.partition}] cannot be read: {exc}",
                 "remove the data directory, the other replicas have the records",
             ) from exc
-        log.high_watermark = max(log.earliest_offset, min(watermark, log.next_offset))
+        start = max(log.local_start_offset, log.deleted_to)
+        log.high_watermark = max(start, min(watermark, log.next_offset))
         log.marked_offset = snapshot_offset
         if snapshot_offset < log.next_offset:
             replay_producer_state(tree, log, snapshot_offset)
@@ -319,10 +322,14 @@ class ReplicaLog:
         end, position, timestamp_ms = store.end_after_truncation(log, offset)
         new_epochs = self.epochs.copy()
         new_epochs.truncate_from_end(end)
-        mark = LogStartState(min(log.log_start_offset, end), end, position, timestamp_ms)
+        mark = LogStartState(min(log.local_start_offset, end), end, position, timestamp_ms)
         # Keep a producer snapshot from before the truncation point: it is still valid. Without it,
         # reading all earlier batches would block the event loop.
-        self._write_truncation(mark, new_epochs, keeps_state=log.marked_offset <= end)
+        keeps_state, producers = log.marked_offset <= end, b""
+        if not keeps_state and (log.remote or log.settings.is_tiered):
+            self.rebuild_producer_state()
+            producers = self.producers.encode_before(mark.log_start_offset)  # cannot be replayed
+        self._write_truncation(mark, new_epochs, producers, keeps_state=keeps_state)
         log.truncate_to(end, position, timestamp_ms)
         self._after_truncation(end)
         return end
@@ -375,21 +382,27 @@ class ReplicaLog:
             log.markers = MarkerIndex(log.next_offset)
         self.erased_epoch = first_epoch
 
-    def truncate_fully(self, offset: int) -> None:
+    def truncate_fully(self, offset: int, producers: bytes = b"") -> None:
         """Delete the whole log, and restart it at ``offset``, the leader's log start offset.
 
+        ``producers`` is the producer state of the remote records before that offset.
+
         Raises:
+            CorruptBatchError: That state is invalid; nothing was dropped.
             StorageError: Nothing was dropped, or the sync has failed.
         """
-        log = self.log
-        self._write_truncation(
-            LogStartState(offset, offset, 0, -1), LeaderEpochs(), keeps_state=False
-        )
-        log.reset_to(offset)
+        try:
+            if producers:
+                ProducerStates().load(producers)
+        except ValueError as exc:
+            raise CorruptBatchError(str(exc)) from exc
+        mark = LogStartState(offset, offset, 0, -1)
+        self._write_truncation(mark, LeaderEpochs(), producers, keeps_state=False)
+        self.log.reset_to(offset)
         self._after_truncation(offset)
 
     def _write_truncation(
-        self, mark: LogStartState, epochs: LeaderEpochs, *, keeps_state: bool
+        self, mark: LogStartState, epochs: LeaderEpochs, producers: bytes, *, keeps_state: bool
     ) -> None:
         partition_id = self.log.partition_id
         batch = WriteBatch()
@@ -406,7 +419,9 @@ class ReplicaLog:
         if mark.log_start_offset == mark.next_offset:
             compaction = NO_COMPACTION
         batch.put(compaction_key(partition_id), compaction.encode())
-        if not keeps_state:
+        if producers:
+            batch.put(state_key(partition_id), snapshot_at_start(mark.log_start_offset, producers))
+        elif not keeps_state:
             batch.delete(state_key(partition_id))
         deleted_to = min(self.log.deleted_to, mark.next_offset)
         if deleted_to != self.log.deleted_to:

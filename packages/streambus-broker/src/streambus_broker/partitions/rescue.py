@@ -1,6 +1,7 @@
 """After an unclean election, a follower saves the records that its new leader lacks.
 
 The replica stops fetching while it writes the file. Then it fetches again, and truncates.
+A winner that does not continue the remote log (`remote_end`) saves its records before it leads.
 """
 
 from __future__ import annotations
@@ -14,7 +15,9 @@ from streambus_storage import StorageError
 
 if TYPE_CHECKING:
     import asyncio
+    from collections.abc import Coroutine
 
+    from streambus_broker.controller.records import RemoteLog
     from streambus_broker.partitions.follower import Action
     from streambus_broker.partitions.node import Node
     from streambus_broker.partitions.replica import Replica
@@ -54,8 +57,47 @@ class LostRecordSaver:
         if start >= stop or self._saved.get(partition_id) == (epochs.latest, start, stop):
             return False
         self._saved[partition_id] = (epochs.latest, start, stop)
-        self.tasks[partition_id] = node.loop.create_task(self._save(replica, start, stop))
+        self._start(partition_id, self._save(replica, start, stop))
         return True
+
+    def restart_log(self, replica: Replica) -> None:
+        """Start moving an elected replica's log to the remote end; it leads afterwards."""
+        if replica.partition_id not in self.tasks and (remote := replica.stored.log.remote):
+            self._start(replica.partition_id, self._restart(replica, remote))
+
+    def _start(self, partition_id: int, work: Coroutine[None, None, None]) -> None:
+        node = self._node
+
+        def resume(task: asyncio.Task[None]) -> None:
+            del self.tasks[partition_id]
+            if not task.cancelled() and (replica := node.replicas.get(partition_id)):
+                task.result()
+                node.fetchers.follow(replica)
+                if not node.rewind_failed:  # otherwise housekeeping retries
+                    node.apply_role(replica)
+
+        self.tasks[partition_id] = node.loop.create_task(work)
+        self.tasks[partition_id].add_done_callback(resume)
+
+    async def _restart(self, replica: Replica, remote: RemoteLog) -> None:
+        node, stored, log = self._node, replica.stored, replica.stored.log
+        record, end = replica.record, remote.end_offset
+        lost = first_lost_offset(node.state.truncations, log.partition_id, stored.epochs.latest)
+        if lost is not None:
+            await self._save(replica, lost, log.next_offset)
+        is_current = node.replicas.get(log.partition_id) is replica and replica.record == record
+        if not is_current or log.remote != remote or record.leader != node.config.node_id:
+            return
+        node.cluster_logger.warning(
+            "lead", "the new leader restarts its log at the end of the remote records",
+            category="cluster", topic=replica.topic, partition=replica.partition,
+            before=log.next_offset, after=end,
+        )  # fmt: skip
+        try:
+            stored.truncate_fully(end)
+        except StorageError as error:
+            node.storage.record_failure("rewind", error)
+            node.rewind_failed = True
 
     async def _save(self, replica: Replica, start: int, stop: int) -> None:
         from streambus_broker.partitions.truncated_records import (
@@ -63,6 +105,7 @@ class LostRecordSaver:
         )
 
         node = self._node
+        start = max(start, replica.stored.log.local_start_offset)  # remote records are never lost
         try:
             count, file = await TruncatedRecords(node, replica.stored.log).save(
                 start, stop, "jsonl"
@@ -81,6 +124,3 @@ class LostRecordSaver:
                     category="cluster", topic=replica.topic, partition=replica.partition,
                     records=count, file=file,
                 )  # fmt: skip
-        del self.tasks[replica.partition_id]
-        if (current := node.replicas.get(replica.partition_id)) is not None:
-            node.fetchers.follow(current)

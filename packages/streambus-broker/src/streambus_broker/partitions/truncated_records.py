@@ -12,6 +12,7 @@ import os
 from typing import TYPE_CHECKING
 
 from streambus_broker.config.table import MIB
+from streambus_broker.log.remote_reads import when_downloaded
 from streambus_broker.log.transactions import CONTROL, filter_committed
 from streambus_client import Record, record_as_json
 from streambus_protocol import decode_columns, iterate_batches
@@ -44,13 +45,26 @@ class TruncatedRecords:
         self._files = node.files
         self._data_dir = os.path.abspath(node.config.data_dir)
 
-    async def slices(self, start: int, stop: int) -> AsyncIterator[bytes]:
-        """Read a part of the log, and yield to the event loop between slices."""
-        log, position = self._log, max(start, self._log.log_start_offset)
-        while position < stop and (
-            batches := self._node.store.read(log, position, MIB, stop_offset=stop)
-        ):
-            position = max(header.next_offset for header, _ in iterate_batches(batches))
+    async def slices(
+        self, start: int, stop: int, *, committed: bool = False
+    ) -> AsyncIterator[bytes]:
+        """Read a part of the log from both tiers, and yield to the event loop between slices.
+
+        With ``committed``, aborted batches are left out.
+        """
+        log, store = self._log, self._node.store
+
+        def read() -> tuple[bytes, int]:
+            if (offset := max(start, log.stored_start_offset)) >= stop:
+                return b"", stop
+            batches = store.read(log, offset, MIB, stop_offset=stop)
+            end = max((header.next_offset for header, _ in iterate_batches(batches)), default=stop)
+            if committed:
+                batches = filter_committed(store.aborted(log, offset), batches, end).batches
+            return batches, end
+
+        while start < stop:
+            batches, start = await when_downloaded(read)
             yield batches
             await asyncio.sleep(0)
             self._check()
@@ -72,8 +86,7 @@ class TruncatedRecords:
         with contextlib.suppress(FileNotFoundError):
             files.unlink(temp_path)
         with contextlib.closing(files.create(temp_path)) as file:
-            async for batches in self.slices(start, stop):
-                kept = filter_committed(log.transactions, batches, log.next_offset).batches
+            async for kept in self.slices(start, stop, committed=True):
                 count += await node.run_in_thread(self._write, file, kept, selects)
             await node.run_in_thread(file.sync)
         if not count:

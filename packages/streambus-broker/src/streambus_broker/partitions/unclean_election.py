@@ -2,6 +2,7 @@
 
 The log whose last record has the newest leader epoch comes first, and among those the longest
 (KIP-966: unclean recovery compares logs). The other replicas truncate their logs to the winner's.
+A log that does not continue the remote log counts as ending with it (`remote_end`).
 """
 
 from __future__ import annotations
@@ -13,11 +14,13 @@ from streambus_broker.errors import RefusedError
 from streambus_broker.network.peers import PeerError
 from streambus_broker.partitions.digest import compute_digest
 from streambus_broker.partitions.epochs import NO_EPOCH
+from streambus_broker.partitions.remote_end import end_as_leader
 from streambus_protocol import ErrorCode, ReplicaDigestRequest, ReplicaDigestResponse
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterable
 
+    from streambus_broker.controller.records import RemoteLog
     from streambus_broker.network.peers import PeerConnection
     from streambus_broker.partitions.node import Node
 
@@ -56,6 +59,7 @@ async def find_best_replicas(
         (
             topic.name,
             number,
+            node.state.remote_logs.get(record.partition_id),
             [each for each in (*original_replicas(record), *record.adding) if each in alive],
         )
         for topic in node.state.topics.values()
@@ -63,11 +67,11 @@ async def find_best_replicas(
         if record.leader < 0 and (chosen is None or (topic.name, number) in chosen)
     ]
     found = {}
-    for name, number, candidates in leaderless:
+    for name, number, remote, candidates in leaderless:
         if candidates:
             request = ReplicaDigestRequest(name, number, 0, 0, 1)  # reads no batch
             ends = {
-                each: _end_of(await _fetch_digest(node, get_connection, each, request))
+                each: _end_of(await _fetch_digest(node, get_connection, each, request), remote)
                 for each in candidates
             }
             best = max(ends, key=ends.__getitem__)
@@ -90,8 +94,8 @@ async def _fetch_digest(
         raise RefusedError(ErrorCode.INVALID_REQUEST, f"{problem} ({error})") from error
 
 
-def _end_of(log: ReplicaDigestResponse) -> tuple[int, int]:
-    """Return a log's last leader epoch and end offset; a missing log ranks below all others."""
+def _end_of(log: ReplicaDigestResponse, remote: RemoteLog | None) -> tuple[int, int]:
+    """Return a log's last leader epoch and end offset; a missing log outranks no other."""
     end = log.log_end_offset
     written = (each.leader_epoch for each in log.epochs if each.start_offset < end)
-    return max(written, default=NO_EPOCH), end
+    return end_as_leader(remote, log.epochs, max(written, default=NO_EPOCH), end)

@@ -15,6 +15,8 @@ from typing import TYPE_CHECKING
 from xxhash import xxh3_64_intdigest
 
 from streambus_broker.log.delays import delivery_times_ms, names_delay_header
+from streambus_broker.log.remote_reads import is_remote
+from streambus_broker.log.transactions import TRANSACTIONAL
 from streambus_protocol import BatchSlicer, Columns, claim_checksum, decode_columns, iterate_batches
 from streambus_protocol.errors import BatchError
 
@@ -82,6 +84,9 @@ class Batch:
 
     A producer can store a batch with a valid checksum that does not decode. Its records count as
     having no key and no delay, and fail at the members like any bad record.
+
+    Attributes:
+        is_aborted: Whether its remote segment lists it as aborted; None if it was read locally.
     """
 
     __slots__ = (
@@ -93,6 +98,7 @@ class Batch:
         "_slicer",
         "data",
         "header",
+        "is_aborted",
         "reader",
     )
 
@@ -100,6 +106,7 @@ class Batch:
         self.reader = reader
         self.header = header
         self.data = data
+        self.is_aborted: bool | None = None
         self._may_have_delays: bool | None = None
         self._columns: Columns | None = None
         self._offsets: Sequence[int] = ()
@@ -214,13 +221,17 @@ class BatchReader:
 
         Raises:
             StorageError: The log cannot be read.
+            RemotePendingError, RemoteReadError: The batch is remote, and not downloaded.
         """
         index = bisect_right(self._ends, offset)
         if index < len(self._ends) and self._batches[index].header.base_offset <= offset:
             batch = self._batches[index]
-            self.cache.use(batch)
-            return batch
-        offset = max(offset, self._log.log_start_offset)
+            # The local log forgets its aborted transactions along with their batches.
+            needs_log = batch.header.flags & TRANSACTIONAL and batch.is_aborted is None
+            if not (needs_log and is_remote(self._log, offset)):
+                self.cache.use(batch)
+                return batch
+        offset = max(offset, self._log.stored_start_offset)
         if offset >= stop:
             return None
         bytes_max = min(_READ_BYTES_MAX, _READ_BYTES_PER_RECORD * (stop - offset))
@@ -228,6 +239,10 @@ class BatchReader:
         end = self._log.next_offset if stop > self._log.high_watermark else None
         data = self._store.read(self._log, offset, bytes_max, stop_offset=end)
         found = [self._insert(header, view) for header, view in iterate_batches(data)]
+        if is_remote(self._log, offset):
+            is_aborted = self._store.aborted(self._log, offset).is_aborted
+            for batch in found:
+                batch.is_aborted = is_aborted(batch.header.producer_id, batch.header.base_offset)
         first = next((each for each in found if each.header.next_offset > offset), None)
         return first if first is not None and first.header.base_offset < stop else None
 

@@ -13,7 +13,12 @@ from typing import TYPE_CHECKING
 
 from streambus_broker.controller.dead_letter_owners import check_owners
 from streambus_broker.coordinators.topic import check_not_internal
-from streambus_broker.errors import RefusedError, UncertainError
+from streambus_broker.errors import (
+    RefusedError,
+    RemotePendingError,
+    RemoteReadError,
+    UncertainError,
+)
 from streambus_broker.network.calls import TimeSlice
 from streambus_broker.partitions.append import append, check_settings, require_leader
 from streambus_broker.partitions.node import wait_for_commit
@@ -80,6 +85,8 @@ class DeadLetterWriter:
                 try:
                     await self._write(topic, failures)
                     self.problem = None
+                except RemotePendingError as pending:
+                    await asyncio.wait([pending.done])
                 except (RefusedError, UncertainError, ProtocolError, StorageError) as error:
                     self.problem = f"dead letters cannot be written to {topic!r}: {error}"
                     self._context.node.cluster_logger.warning(
@@ -134,7 +141,12 @@ class DeadLetterWriter:
         copy = (chosen or self._state.settings.dead_letter_copy) == "true"
         for failure in failures:
             offset = failure.offset
-            batch = self._reader.batch_from(offset, offset + 1)
+            try:
+                batch = self._reader.batch_from(offset, offset + 1)
+            except (RemotePendingError, RemoteReadError):
+                if size_bytes:  # the caches may not hold all batches at once
+                    break
+                raise
             if batch is None or not batch.first_run(offset, offset + 1):
                 self._state.expire(offset, offset + 1, self._context.now_ms())
                 continue

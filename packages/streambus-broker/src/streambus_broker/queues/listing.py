@@ -6,14 +6,14 @@ from bisect import bisect_left
 from itertools import islice
 from typing import TYPE_CHECKING
 
-from streambus_broker.errors import RefusedError
+from streambus_broker.errors import RefusedError, RemotePendingError
 from streambus_broker.queues.pages import ACQUIRED, BACKOFF, DEAD, DELAYED, FAILED, PAGE_OFFSETS
 from streambus_protocol import ErrorCode, ListedJob
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
+    from asyncio import Future
+    from collections.abc import Generator, Iterator, Sequence
 
-    from streambus_broker.network.steps import Steps
     from streambus_broker.queues.batches import Batch, BatchReader
     from streambus_broker.queues.scanner import LogScanner
     from streambus_broker.queues.state import QueueState
@@ -26,6 +26,8 @@ _RESPONSE_BYTES = 512 * 1024
 _READ_BYTES = 8 * 1024 * 1024
 _BATCH_BYTES_MIN = 1024
 """The minimum cost of a batch: smaller ones take just as long to read."""
+_DOWNLOAD_BYTES = 1024 * 1024
+"""The cost of waiting for a download."""
 _BLANK = ListedJob(-1, 0, -1, None, -1, -1, None, None, -1)
 
 
@@ -58,19 +60,22 @@ class JobListing:
         self._timestamps_ms: Sequence[int] = ()  # of that batch, once needed
         self._read_bytes = self._response_bytes = 0
 
-    def collect(self, now_s: float, now_ms: int) -> Steps[None]:
+    def collect(self, now_s: float, now_ms: int) -> Iterator[Future[None] | None]:
         """Fill the attributes. Only the first step reads the state, so it may change afterwards.
 
+        Yields:
+            After each step, the download that the caller must wait for, if any.
+
         Raises:
-            StorageError: The log cannot be read.
+            StorageError, RemoteReadError: The log cannot be read.
         """
         unread_from = max(self._state.cursor, self._start)
         for job in list(islice(self._tracked(now_s), self._jobs_max + 1)):
-            yield
+            yield None
             if self._is_full or self._read_bytes >= _READ_BYTES:
                 self.next_offset = job.offset
                 return
-            self._add(job, self._read(job.offset, job.offset + 1))
+            self._add(job, (yield from self._read(job.offset, job.offset + 1)))
         if DELAYED in self._states and self._scanner.honours_delays:
             yield from self._collect_unread(unread_from, now_ms)
 
@@ -102,18 +107,19 @@ class JobListing:
                     )
                 yield job
 
-    def _collect_unread(self, offset: int, now_ms: int) -> Steps[None]:
+    def _collect_unread(self, offset: int, now_ms: int) -> Iterator[Future[None] | None]:
         """Find the delayed records that the queue has not reached, because it has a backlog."""
         end = self._scanner.end_offset
         while offset < end:
-            yield
+            yield None
             if self._read_bytes >= _READ_BYTES:
                 self.next_offset = offset
                 return
-            if (batch := self._read(offset, end)) is None:
+            if (batch := (yield from self._read(offset, end))) is None:
                 return
             run = batch.first_run(offset, batch.header.next_offset)
-            times = () if self._scanner.skips(batch.header) else batch.delivery_times_ms(run)
+            is_skipped = self._scanner.skips(batch.header, batch.is_aborted)
+            times = () if is_skipped else batch.delivery_times_ms(run)
             for at, due_ms in enumerate(times, run.start):
                 if due_ms > now_ms:
                     if self._is_full:
@@ -122,8 +128,14 @@ class JobListing:
                     self._add(_BLANK._replace(offset=at, due_ms=due_ms), batch)
             offset = run.stop
 
-    def _read(self, start: int, stop: int) -> Batch | None:
-        batch = self._reader.batch_from(start, stop)
+    def _read(self, start: int, stop: int) -> Generator[Future[None], None, Batch | None]:
+        while True:
+            try:
+                batch = self._reader.batch_from(start, stop)
+                break
+            except RemotePendingError as pending:
+                self._read_bytes += _DOWNLOAD_BYTES
+                yield pending.done
         if batch is not None and batch is not self._batch:
             self._batch, self._timestamps_ms, header = batch, (), batch.header
             self._read_bytes += max(header.length, header.columns_length, _BATCH_BYTES_MIN)

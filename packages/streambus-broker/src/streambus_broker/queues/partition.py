@@ -9,12 +9,14 @@ from __future__ import annotations
 import asyncio
 import math
 from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING
 
 from streambus_broker.config.scoped import LOCKS_MAX, reset_age_ms
 from streambus_broker.config.topics import DELAY_MS_MAX
-from streambus_broker.errors import RefusedError
+from streambus_broker.errors import RefusedError, RemotePendingError, RemoteReadError
 from streambus_broker.log.delayed_fetch import DelayedFetch
+from streambus_broker.log.remote_reads import when_downloaded
 from streambus_broker.network.calls import TimeSlice
 from streambus_broker.queues.batches import BatchReader
 from streambus_broker.queues.dead_letters import DeadLetterWriter
@@ -173,7 +175,7 @@ class SharePartition:
         )
         self._holders = Holders(part.holders)
         self.writer = StateWriter(node, self._replica, store, self.owner, state, self._holders)
-        self._scanner = LogScanner(context, self._log, state, self._reader)
+        self._scanner = LogScanner(context, self._log, state, self._reader, lambda _: self.wake())
         self._letters = DeadLetterWriter(context, self.owner, state, self._reader, self.writer)
         if context.now_ms() < 0:
             raise RefusedError(
@@ -182,7 +184,8 @@ class SharePartition:
         if state.cursor < 0 and part.is_new:
             state.cursor = self._log.earliest_offset
         elif state.cursor < 0:
-            self._scanner.start_at(self._start_offset())
+            find_start = partial(self._start_offset, context.now_ms())
+            self._scanner.start_at(await when_downloaded(find_start))
         state.cursor = min(state.cursor, self._log.next_offset)
         while True:
             for page in part.pages:
@@ -196,7 +199,7 @@ class SharePartition:
         while (is_ordered or part.holders) and not state.release_due(context.now_ms()):
             await time_slice.yield_if_expired()
         if is_ordered:
-            await time_slice.run(self._scanner.load_keys())
+            await self._load_keys(time_slice)
             await time_slice.run(state.restore_order())
         self._spawn(lambda: self.writer.run(self.wake))
         if self.writer.is_dirty:
@@ -206,14 +209,21 @@ class SharePartition:
         self.loaded.set_result(None)
         self.wake()
 
-    def _start_offset(self) -> int:
+    async def _load_keys(self, time_slice: TimeSlice) -> None:
+        while True:
+            try:
+                return await time_slice.run(self._scanner.load_keys())
+            except RemotePendingError as pending:
+                await asyncio.wait([pending.done])
+
+    def _start_offset(self, now_ms: int) -> int:
         reset, leading = self.state.settings.auto_offset_reset, self._replica.leading
         if reset == "earliest":
             return self._log.earliest_offset
         if leading is None or leading.watermark_may_lag():
             raise RefusedError(ErrorCode.OFFSET_NOT_AVAILABLE, "the leader is new; try again")
         if (age_ms := reset_age_ms(reset)) is not None:
-            since_ms = max(0, self._context.now_ms() - age_ms)
+            since_ms = max(0, now_ms - age_ms)
             if (found := self._node.store.find_timestamp(self._log, since_ms)) is not None:
                 return found[0]
         return self._scanner.end_offset
@@ -341,6 +351,8 @@ class SharePartition:
             return offset < 0
         try:
             batch = self._reader.batch_from(offset, offset + 1)
+        except (RemotePendingError, RemoteReadError):
+            return None
         except StorageError as error:
             self._fail(error)
             return None
@@ -451,6 +463,12 @@ class SharePartition:
             return "locks"
         return self._scanner.limit if has_unread and not state.available else ""
 
+    @property
+    def remote_error(self) -> RemoteReadError | None:
+        """The failure of tiered storage that keeps records from members now, if any."""
+        is_waiting = self.state.available or self.state.cursor < self._log.local_start_offset
+        return self._scanner.remote_error if is_waiting else None
+
     def status(self) -> QueuePartitionStatus:
         """Describe the partition."""
         self._advance(_LOOKAHEAD_RECORDS)
@@ -473,10 +491,14 @@ class SharePartition:
         node, listing = self._node, JobListing(self.state, self._scanner, self._reader, request)
         time_slice = TimeSlice(node.server, node.steady_s)
         try:
-            for _ in listing.collect(node.session_clock.now_s(), self._context.now_ms()):
+            for download in listing.collect(node.session_clock.now_s(), self._context.now_ms()):
+                if download is not None:
+                    await asyncio.wait([download])
                 await time_slice.yield_if_expired()
                 if not self.is_ready:
                     break
+        except RemoteReadError as error:
+            return ListJobsResponse(error.code, error.detail, (), -1)
         except StorageError as error:  # the members keep their locks
             return ListJobsResponse(*node.storage.record_failure("read", error), (), -1)
         if self.closed:
@@ -487,7 +509,7 @@ class SharePartition:
         if offset < end and offset != self._oldest[0]:
             try:
                 batch = self._reader.batch_from(offset, offset + 1)
-            except StorageError:  # the delivery of the record reports it
+            except (StorageError, RemotePendingError, RemoteReadError):  # its delivery reports it
                 return -1
             self._oldest = offset, -1 if batch is None else batch.header.max_timestamp_ms
         return self._oldest[1] if offset < end else -1

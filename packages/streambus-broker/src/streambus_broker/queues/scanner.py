@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+import math
 from typing import TYPE_CHECKING
 
+from streambus_broker.errors import RemotePendingError, RemoteReadError
 from streambus_broker.log.transactions import CONTROL, TRANSACTIONAL
 from streambus_broker.queues.empty_offsets import EmptyOffsets
 from streambus_broker.queues.pages import DELAYED, NEW, PAGE_OFFSETS
 from streambus_protocol import AcquiredPartition, AcquiredRange, retry_batch_max
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from streambus_broker.log.partition import PartitionLog
     from streambus_broker.network.steps import Steps
     from streambus_broker.queues.batches import Batch, BatchReader, Range
@@ -74,11 +78,25 @@ class FetchBudget:
 
 
 class LogScanner:
-    """Reads the log for one queue partition. Methods raise `StorageError` if it is unreadable."""
+    """Reads the log for one queue partition. Methods raise `StorageError` if it is unreadable.
+
+    `scan` and `acquire` stop at a remote batch that is not downloaded, so its records use no
+    attempt. ``on_download`` is called when they can continue.
+
+    Attributes:
+        remote_error: The last failure of a remote read since records were last acquired.
+    """
 
     def __init__(
-        self, context: QueueContext, log: PartitionLog, state: QueueState, reader: BatchReader
+        self,
+        context: QueueContext,
+        log: PartitionLog,
+        state: QueueState,
+        reader: BatchReader,
+        on_download: Callable[[object], None],
     ) -> None:
+        self.remote_error: RemoteReadError | None = None
+        self._on_download = on_download
         self._context = context
         self._log = log
         self._state = state
@@ -132,12 +150,23 @@ class LogScanner:
             # Due records do not count, because an unread record may be due even earlier.
             if (counts[NEW] if counts[DELAYED] else state.available_to_all) >= wanted:
                 break
-            batch = self._reader.batch_from(state.cursor, end)
+            try:
+                batch = self._reader.batch_from(state.cursor, end)
+            except (RemotePendingError, RemoteReadError) as error:
+                self._defer(error)
+                break
             self._count_gap(end if batch is None else batch.header.base_offset, now_ms)
             state.cursor = end if batch is None else self._add(batch, now_ms)
             if state.cursor >= offset_max or steady_s() >= until_s:
                 return False
         return True
+
+    def _defer(self, error: RemotePendingError | RemoteReadError) -> None:
+        if isinstance(error, RemotePendingError):
+            error.done.remove_done_callback(self._on_download)
+            error.done.add_done_callback(self._on_download)
+        else:  # the partition's periodic check retries
+            self.remote_error = error.with_traceback(None)
 
     def _count_gap(self, stop: int, now_ms: int) -> None:
         """Count the missing offsets at the cursor as expired, if compaction may have removed them.
@@ -160,7 +189,7 @@ class LogScanner:
             self._empty, self._empty_isolation = EmptyOffsets(), state.settings.isolation_level
         empty, until_s = self._empty, node.steady_s() + _LOOK_AHEAD_S
         empty.drop_before(state.cursor)
-        if empty.is_full() or not log.log_start_offset <= empty.known_to < end:
+        if empty.is_full() or not log.local_start_offset <= empty.known_to < end:
             return
         has_transactions = self._has_skipped or log.transactions.needs_filtering
         if (
@@ -182,21 +211,24 @@ class LogScanner:
         markers = self._log.markers.count(max(start, self._empty.known_to), stop)
         return self._empty.count(start, stop) + markers
 
-    def skips(self, header: BatchHeader) -> bool:
-        """Whether a batch below `end_offset` holds no jobs."""
+    def skips(self, header: BatchHeader, is_aborted: bool | None = None) -> bool:
+        """Whether a batch below `end_offset` holds no jobs; pass `Batch.is_aborted`."""
         return bool(
             header.flags & CONTROL
             or (
                 header.flags & TRANSACTIONAL
                 and self._state.settings.isolation_level == "read_committed"
-                and self._log.transactions.is_aborted(header.producer_id, header.base_offset)
+                and (
+                    is_aborted
+                    or self._log.transactions.is_aborted(header.producer_id, header.base_offset)
+                )
             )
         )
 
     def _add(self, batch: Batch, now_ms: int) -> int:
         """Track the next consecutive records of a batch; return the new cursor."""
         state, header = self._state, batch.header
-        if self.skips(header):
+        if self.skips(header, batch.is_aborted):
             self._has_skipped = True
             return header.next_offset
         run = batch.first_run(state.cursor, header.next_offset)
@@ -209,7 +241,10 @@ class LogScanner:
         return run.stop
 
     def load_keys(self) -> Steps[None]:
-        """Read the keys of all tracked records. Records that the log has lost get none."""
+        """Read the keys of all tracked records. Records that the log has lost get none.
+
+        After `RemotePendingError`, another call continues where this one stopped.
+        """
         for page in self._state.table.pages.values():
             while (index := len(page.keys)) < len(page.slots):
                 yield
@@ -252,7 +287,12 @@ class LogScanner:
                 stop = min(stop, known.stop)
             while start < stop and budget.size_bytes > 0:
                 if start not in known:
-                    batch, end = self._locate(start, stop)
+                    try:
+                        batch, end = self._locate(start, stop)
+                    except (RemotePendingError, RemoteReadError) as error:
+                        self._defer(error)
+                        until_s = -math.inf  # deliver only the records before it
+                        break
                     if batch is None:
                         state.expire(start, end, self._context.now_ms())
                         break
@@ -270,6 +310,7 @@ class LogScanner:
                 budget.size_bytes -= header.length * (end - start) // header.record_count
                 budget.taken, start = budget.taken + end - start, end
             if start > found.start:
+                self.remote_error = None
                 state.acquire(
                     owner, found if start == found.stop else found._replace(stop=start), now_s
                 )

@@ -304,6 +304,8 @@ class PendingFetch:
             if partition.is_ready and (limit := partition.limit):
                 detail = f"the queue delivers no further records for now: {_LIMITS[limit]}"
                 self._add_error(partition, ErrorCode.QUEUE_LIMIT_REACHED, detail)
+            elif partition.is_ready and (error := partition.remote_error):
+                self._add_error(partition, error.code, error.detail)
 
     def _add_error(self, partition: SharePartition, code: int, detail: str | None) -> None:
         owner = partition.owner

@@ -176,4 +176,5 @@ def _coordination_ids(state: ClusterState) -> list[int]:
 
 def _summary(replica: ReplicaLog) -> LogSummary:
     end = replica.log.next_offset
-    return LogSummary(replica.epochs.epoch_before(end), end, replica.log.max_timestamp_ms)
+    epochs = tuple(zip(replica.epochs.epochs, replica.epochs.starts, strict=True))
+    return LogSummary(replica.epochs.epoch_before(end), end, replica.log.max_timestamp_ms, epochs)

@@ -98,6 +98,8 @@ def make_plan(given: Iterable[Survey]) -> RecoveryPlan:
     )
     state.index = newest.position[1]
     state.backup = None  # stop the backup, to preserve records in it that the survivors lack
+    if state.tier is not None:  # the store may hold such records too
+        state.tier = state.tier._replace(is_suspended=True)
     state.join_tokens = {}  # the entries that marked tokens as used may have been lost
     _keep_survivors(state, surveys)
     _skip_ids(state, surveys)

@@ -7,12 +7,13 @@ from typing import TYPE_CHECKING
 
 from streambus_broker.controller.election import LogEnd, most_up_to_date
 from streambus_broker.log.keys import ALL_PARTITIONS
+from streambus_broker.partitions.remote_end import end_as_leader
 from streambus_protocol import NamedTuple
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-    from streambus_broker.controller.records import TopicRecord
+    from streambus_broker.controller.records import RemoteLog, TopicRecord
     from streambus_broker.controller.state import ClusterState
     from streambus_broker.recovery.survey import LogSummary, Survey
 
@@ -38,7 +39,7 @@ class PartitionPlan(NamedTuple):
         status: How complete its log is.
         leader: The broker whose log becomes the authoritative copy.
         replicas: The brokers that keep it.
-        log: The leader's log.
+        log: The leader's log, together with the remote log.
     """
 
     topic: str
@@ -70,11 +71,13 @@ def plan_partition(
         candidates = [*members, *current]
     else:
         candidates = [*intact, *replicas, *(each for each in logs if logs[each].end_offset)]
+    is_stale = any(each.last_epoch > record.leader_epoch for each in logs.values())
+    if (remote := state.remote_logs.get(partition_id)) is not None:
+        logs = {each: _with_remote(log, remote) for each, log in logs.items()}
     if not candidates:
         leader = sorted(surveys)[partition_id % len(surveys)]
         return PartitionPlan(topic.name, number, Status.NO_REPLICA, leader, (leader,), logs[leader])
     leader = most_up_to_date([LogEnd(each, *logs[each][:2]) for each in candidates])[0]
-    is_stale = any(each.last_epoch > record.leader_epoch for each in logs.values())
     if is_stale or set(members).isdisjoint(record.proven):
         status = Status.POSSIBLY_BEHIND
     elif len(record.replicas) - len(intact) < state.min_in_sync(topic, number):
@@ -83,6 +86,12 @@ def plan_partition(
         status = Status.IN_SYNC
     replicas = replicas if leader in replicas else (leader, *replicas)
     return PartitionPlan(topic.name, number, status, leader, replicas, logs[leader])
+
+
+def _with_remote(log: LogSummary, remote: RemoteLog) -> LogSummary:
+    epoch, end = end_as_leader(remote, log.epochs, log.last_epoch, log.end_offset)
+    newest_ms = max(remote.max_timestamp_ms, log.max_timestamp_ms if end == log.end_offset else -1)
+    return log._replace(last_epoch=epoch, end_offset=end, max_timestamp_ms=newest_ms)
 
 
 def is_repaired(survey: Survey, partition_id: int) -> bool:

@@ -24,7 +24,7 @@ _MEANINGS = {
     Status.COMPLETE: "every acknowledged record is on a surviving replica",
     Status.IN_SYNC: "complete, unless the lost brokers went on serving without the survivors",
     Status.POSSIBLY_BEHIND: "no intact in-sync replica survives; acknowledged records may be lost",
-    Status.NO_REPLICA: "all records are lost; the partition starts again at offset 0",
+    Status.NO_REPLICA: "all records are lost, except those in tiered storage",
 }
 
 
@@ -104,6 +104,8 @@ def _warnings(plan: RecoveryPlan) -> Iterator[str]:
         yield "a committed transaction may have lost some of its records or offsets"
     if plan.former.backup is not None:
         yield f"the backup to {plan.former.backup.url} stops; keep it: it may hold newer records"
+    if plan.former.tier is not None:
+        yield f"tiered storage in {plan.former.tier.url} is suspended: no uploads, no deletions"
 
 
 def _next_steps(plan: RecoveryPlan) -> Iterator[str]:
@@ -125,6 +127,8 @@ def _next_steps(plan: RecoveryPlan) -> Iterator[str]:
             yield f"restore the replicas: `streambus topic alter {name} -r {factor}`"
     if plan.former.backup is not None:
         yield "start a backup in a new repository: `streambus backup start URL`"
+    if state.tier is not None:
+        yield f"resume tiered storage before disks fill: `streambus tier start {state.tier.url}`"
 
 
 def format_report(report: dict[str, Any]) -> Iterator[str]:

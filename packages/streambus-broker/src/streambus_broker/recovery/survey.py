@@ -14,12 +14,14 @@ from streambus_protocol import NamedTuple
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-MAGIC = b"streambus-survey 1\n"
+MAGIC = b"streambus-survey 2\n"
 """The header of a survey file, with its format version.
 
 Increment the version when the encoding or the rules of `plan` change, because all machines must
 compute the same plan.
 """
+READABLE_MAGICS = (MAGIC, b"streambus-survey 1\n")
+"""Version 1 lacks the logs' epochs, which matter only with tiered storage."""
 _DIGEST_BYTES = 32
 
 
@@ -30,11 +32,13 @@ class LogSummary(NamedTuple):
         last_epoch: The leader epoch of the last record; -1 without one.
         end_offset: The offset after the last record.
         max_timestamp_ms: The newest record's timestamp; -1 without one.
+        epochs: The log's leader epochs, each with its first offset.
     """
 
     last_epoch: int = -1
     end_offset: int = 0
     max_timestamp_ms: int = -1
+    epochs: tuple[tuple[int, int], ...] = ()
 
 
 class Survey(NamedTuple):
@@ -88,7 +92,9 @@ class Survey(NamedTuple):
 
         Log positions are enough for the comparison, because they determine the logs' contents.
         """
-        return hashlib.sha256(msgpack.packb(self._replace(metadata=b"", coordination={}))).digest()
+        ends: dict[int, Any] = {partition_id: log[:3] for partition_id, log in self.logs.items()}
+        positions = self._replace(logs=ends, metadata=b"", coordination={})
+        return hashlib.sha256(msgpack.packb(positions)).digest()
 
 
 def encode_surveys(surveys: Iterable[Survey]) -> bytes:
@@ -104,7 +110,7 @@ def decode_surveys(data: bytes) -> list[Survey]:
         ValueError: The data is corrupt, was written by an incompatible release, or is not a survey
             file.
     """
-    if not data.startswith(MAGIC):
+    if not data.startswith(READABLE_MAGICS):
         raise ValueError("is neither a data directory nor a survey file of this release")
     digest, body = data[len(MAGIC) :][:_DIGEST_BYTES], data[len(MAGIC) + _DIGEST_BYTES :]
     if hashlib.sha256(body).digest() != digest:

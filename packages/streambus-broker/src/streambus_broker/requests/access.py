@@ -13,6 +13,7 @@ from streambus_broker.requests.authorizer import (
     CLUSTER,
     GRANTS,
     LINK_SOURCES,
+    TIER_STORE,
     Operation,
     Resource,
 )
@@ -58,6 +59,11 @@ def backup_action(request: Any) -> Iterable[Resource]:
     Only administrators may choose the repository, because its owner can read all the data.
     """
     return (CLUSTER,) if request.action in ("status", "stop") else (BACKUP_REPOSITORY,)
+
+
+def tier_action(request: Any) -> Iterable[Resource]:
+    """Only administrators may choose the tier's store, or discard its records."""
+    return (CLUSTER,) if request.action in ("status", "stop") else (TIER_STORE,)
 
 
 def link_action(request: Any) -> Iterable[Resource]:

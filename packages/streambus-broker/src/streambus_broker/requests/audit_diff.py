@@ -174,6 +174,16 @@ def backup_changed(request: Any, state: ClusterState) -> dict[str, Any] | None:
     return {"action": request.action, "backup": state.backup and state.backup.url}
 
 
+def tier_changed(request: Any, state: ClusterState) -> dict[str, Any] | None:
+    """The action on tiered storage, and the URL of the store."""
+    if request.action == "status":
+        return None
+    if request.action == "discard":
+        return {key: getattr(request, key) for key in ("action", "topic", "partition", "before")}
+    url = state.tier and state.tier.url
+    return {"action": request.action, "take_over": request.take_over, "store": url}
+
+
 def restore_changed(request: Any, state: ClusterState) -> dict[str, Any] | None:
     """Report the number of topics when a restore begins or ends, for the audit log."""
     return {"action": request.action, "topics": len(state.topics)}

@@ -83,6 +83,8 @@ LINK_SOURCES = Resource("link sources", "")
 """The resource authorized when choosing a cluster link's source; needs the ``admin`` grant."""
 BACKUP_REPOSITORY = Resource("the backup's place", "")
 """The backup repository, which receives all records and credentials. Requires ``admin``."""
+TIER_STORE = Resource("the tier's store", "")
+"""The store of tiered storage, which holds the records of any topic. Requires ``admin``."""
 AUDIT = Resource("audit", "")
 ANY_WRITABLE_TOPIC = Resource(ANY_TOPIC, "")
 """Any topic that the caller may write to."""
@@ -261,7 +263,7 @@ def _is_coordinator_lookup(
 
 def _required_grant(operation: Operation, resource: Resource) -> str:
     """The grant that would allow an operation, in command-line syntax."""
-    if resource.kind in (GRANTS.kind, ACLS.kind, LINK_SOURCES.kind, BACKUP_REPOSITORY.kind):
+    if resource._replace(name="") in (GRANTS, ACLS, LINK_SOURCES, BACKUP_REPOSITORY, TIER_STORE):
         return ADMIN
     if resource.kind == "audit":
         return resource.kind

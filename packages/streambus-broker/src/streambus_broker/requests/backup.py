@@ -5,12 +5,12 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from streambus_broker.backup.coordinator import lag_by_topic
-from streambus_broker.backup.store import check_unambiguous, check_url
 from streambus_broker.controller import state_machine
 from streambus_broker.controller.commands import Restore, SetBackup
 from streambus_broker.controller.settings import check_cluster_settings, check_defaults
 from streambus_broker.controller.state import ClusterState
 from streambus_broker.errors import BackupError, RefusedError
+from streambus_broker.objects.store import check_separate, check_unambiguous, check_url
 from streambus_protocol import (
     BackupRequest,
     BackupResponse,
@@ -81,6 +81,8 @@ class BackupApi:
             url = check_url(request.url)
             if self._node.state.backup is None or self._node.state.backup.url != url:
                 check_unambiguous(url)
+            if tier := self._node.state.tier:
+                check_separate(url, tier.url, "the store of tiered storage")
             repository = self._backup_coordinator.open_repository(url)
             await repository.claim(self._node.state.cluster.cluster_id)
             await repository.check_permissions(deletes=request.keep_ms >= 0)

@@ -7,6 +7,10 @@ records.
 A request without a session reads every partition that it names. For requests in a fetch session,
 see `requests.session_fetch`.
 
+Remote records count as unavailable until they are downloaded. But a client that fetches without a
+session and without waiting takes an empty result for the log's end. Its fetch therefore waits for
+the download briefly, and then gets a retriable error.
+
 A leader redirects consumers to the closest replica (KIP-392), and followers serve them. A follower
 serves only consumers that name their rack, because only those consumers fall back to the leader
 automatically. A follower serves only up to its own high watermark. A consumer that is ahead of the
@@ -21,8 +25,10 @@ from typing import TYPE_CHECKING, Any
 import msgpack
 
 from streambus_broker.controller.truncations import first_lost_offset
+from streambus_broker.errors import RemotePendingError, RemoteReadError
 from streambus_broker.log.delayed_fetch import DelayedFetch
 from streambus_broker.log.fetch_minimum import FetchMinimum
+from streambus_broker.log.remote_reads import DOWNLOAD_WAIT_S, STILL_PENDING
 from streambus_broker.log.transactions import filter_committed
 from streambus_broker.network.calls import DeferredResponse, encode_generic
 from streambus_broker.network.connection import response_frame
@@ -116,6 +122,8 @@ class FetchApi:
         respond_now |= not room_bytes and call.withholds_records
         respond_now |= not self._may_wait(call.connection)
         is_short = size_bytes < request.bytes_min and request.wait_max_ms and not respond_now
+        if self._node.store.remote is not None and not (is_short or size_bytes or respond_now):
+            is_short = any(result[1] is STILL_PENDING for result in results)
         if is_short and self._delay_fetch(call, request, room_bytes, has_records=size_bytes > 0):
             return None
         self.record_bytes += size_bytes
@@ -173,11 +181,11 @@ class FetchApi:
         offset = int.from_bytes(body[at : at + 8], "big")
         watermark = log.high_watermark
         if (
-            not log.log_start_offset <= offset < watermark
+            not log.local_start_offset <= offset < watermark
             or (fast_path.leader_epoch != log.leader_epoch and fast_path.leader_epoch >= 0)
             or not self._can_serve(log, fast_path.rack)
             or log.transactions.needs_filtering
-            or log.deleted_to > log.log_start_offset
+            or log.deleted_to > log.local_start_offset
         ):
             return None
         bytes_max = fast_path.bytes_max if fast_path.bytes_max < self.bytes_max else self.bytes_max
@@ -192,7 +200,8 @@ class FetchApi:
         if not log.leads:
             self.follower_reads += 1
             self.follower_read_bytes += size_bytes
-        return fast_path.to_response.frame(correlation_id, watermark, log.log_start_offset, batches)
+        start = log.local_start_offset if log.remote is None else log.earliest_offset
+        return fast_path.to_response.frame(correlation_id, watermark, start, batches)
 
     def _may_wait(self, connection: Connection) -> bool:
         """Limit the waiting fetches, which a client can pipeline and leave behind."""
@@ -220,7 +229,8 @@ class FetchApi:
         node.waits.add(wait)
         self.delayed_count += 1
         delay_ms = min(request.wait_max_ms, node.config.fetch_wait_ms_max)
-        wait.timer = node.loop.call_later(delay_ms / 1000, self._on_timeout, wait)
+        delay_s = delay_ms / 1000 if request.wait_max_ms and request.bytes_min else DOWNLOAD_WAIT_S
+        wait.timer = node.loop.call_later(delay_s, self._on_timeout, wait)
         if not room_bytes and any(at < log.high_watermark for log, at, _ in positions.values()):
             wait.on_room = partial(self._on_timeout, wait)
             call.connection.account.waiters[wait.on_room] = None
@@ -290,9 +300,8 @@ class FetchApi:
             result = self.read_partition(wanted, room_bytes, request, first=first)
             results.append(result)
             size_bytes += len(result[4])
-            respond_now = (
-                respond_now or bool(result[0]) or result[5] != NO_REPLICA or result[6] >= 0
-            )
+            has_failed = bool(result[0]) and result[1] is not STILL_PENDING
+            respond_now = respond_now or has_failed or result[5] != NO_REPLICA or result[6] >= 0
         return results, size_bytes, respond_now or (size_bytes >= bytes_max and not withheld)
 
     def read_partition(
@@ -331,9 +340,19 @@ class FetchApi:
         except StorageError as error:
             code, detail = node.storage.record_failure("read", error)
             return (code, detail, watermark, start, b"", NO_REPLICA, -1)
+        except RemotePendingError:
+            if isinstance(request, FetchRequest) and not (
+                request.wait_max_ms and request.bytes_min
+            ):
+                code = ErrorCode.STORAGE_FAILED
+                return (code, STILL_PENDING, watermark, start, b"", NO_REPLICA, -1)
+            return (0, None, watermark, start, b"", NO_REPLICA, -1)
+        except RemoteReadError as error:
+            return (error.code, error.detail, watermark, start, b"", NO_REPLICA, -1)
         next_offset = -1
-        if committed:
-            batches, next_offset = filter_committed(log.transactions, batches, watermark)
+        if committed or (offset < log.local_start_offset and request.committed):
+            aborted = node.store.aborted(log, offset)
+            batches, next_offset = filter_committed(aborted, batches, watermark)
         if not log.leads and batches:
             self.follower_reads += 1
             self.follower_read_bytes += len(batches)

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Coroutine
-from typing import TYPE_CHECKING, Any
+from functools import partial
+from typing import TYPE_CHECKING, Any, TypeVar
 
-from streambus_broker.errors import RefusedError
+from streambus_broker.errors import RefusedError, RemotePendingError, RemoteReadError
+from streambus_broker.log.remote_reads import DOWNLOAD_WAIT_S, when_downloaded
 from streambus_broker.network.calls import TimeSlice
+from streambus_broker.partitions.epoch_history import epoch_history
 from streambus_protocol import (
     EARLIEST,
     LATEST,
@@ -23,12 +25,13 @@ from streambus_protocol import (
 from streambus_storage import StorageError
 
 if TYPE_CHECKING:
-    from collections.abc import Coroutine
+    from collections.abc import Callable, Coroutine, Sequence
 
     from streambus_broker.network.calls import Call
-    from streambus_broker.network.steps import Steps
     from streambus_broker.partitions.node import Node
-    from streambus_protocol import OffsetQuery
+    from streambus_protocol import EpochQuery, OffsetQuery
+
+_ResponseT = TypeVar("_ResponseT")
 
 
 class OffsetsApi:
@@ -44,57 +47,82 @@ class OffsetsApi:
     def list_offsets(
         self, call: Call, request: ListOffsetsRequest
     ) -> ListOffsetsResponse | Coroutine[Any, Any, ListOffsetsResponse]:
-        """LIST_OFFSETS: earliest, latest, by timestamp, and the largest timestamp.
-
-        Each timestamp lookup decodes a batch, so a large request yields to the event loop.
-        """
-        found: list[FoundOffset] = []
-        time_slice = TimeSlice(self._node.server, self._node.steady_s)
-        for query in request.partitions:
-            if found and time_slice.is_expired:
-                return self._find_remaining(call, request, found, time_slice)
-            found.append(self._find(query, committed=request.committed))
-        return ListOffsetsResponse(tuple(found))
-
-    async def _find_remaining(
-        self,
-        call: Call,
-        request: ListOffsetsRequest,
-        found: list[FoundOffset],
-        time_slice: TimeSlice,
-    ) -> ListOffsetsResponse:
-        """Serve the remaining queries, yielding to other requests in between.
-
-        Raises:
-            RefusedError: The client has left.
-        """
-        for query in request.partitions[len(found) :]:
-            await time_slice.yield_if_expired()
-            if call.connection.transport.is_closing():
-                raise RefusedError(ErrorCode.REQUEST_TIMED_OUT, "the client has disconnected")
-            found.append(self._find(query, committed=request.committed))
-        return ListOffsetsResponse(tuple(found))
+        """LIST_OFFSETS: earliest, latest, by timestamp, and the largest timestamp."""
+        return self._serve(
+            call,
+            request.partitions,
+            partial(self._find, committed=request.committed),
+            lambda error: FoundOffset(error.code, error.detail, -1, -1, -1),
+            ListOffsetsResponse,
+        )
 
     def offsets_for_leader_epoch(
         self, call: Call, request: OffsetForLeaderEpochRequest
     ) -> OffsetForLeaderEpochResponse | Coroutine[Any, Any, OffsetForLeaderEpochResponse]:
         """OFFSET_FOR_LEADER_EPOCH: where the records of a leader epoch end (KIP-101)."""
-        del call
-        return TimeSlice(self._node.server, self._node.steady_s).start(self._epoch_ends(request))
+        return self._serve(
+            call,
+            request.partitions,
+            self._epoch_end,
+            lambda error: EpochEndOffset(error.code, error.detail, -1, -1),
+            OffsetForLeaderEpochResponse,
+        )
 
-    def _epoch_ends(
-        self, request: OffsetForLeaderEpochRequest
-    ) -> Steps[OffsetForLeaderEpochResponse]:
-        found = []
-        for topic, partition, epoch in request.partitions:
-            yield
-            replica = self._node.find_replica(topic, partition)
-            if replica is None or replica.leading is None:
-                found.append(EpochEndOffset(*self._node.partition_error(topic, partition), -1, -1))
-                continue
-            end = replica.stored.epochs.end_offset_for(epoch, replica.stored.log.next_offset)
-            found.append(EpochEndOffset(0, None, end.epoch, end.end_offset))
-        return OffsetForLeaderEpochResponse(tuple(found))
+    def _serve(
+        self,
+        call: Call,
+        queries: Sequence[Any],
+        find: Callable[[Any], Any],
+        refuse: Callable[[RemoteReadError], Any],
+        respond: Callable[[tuple[Any, ...]], _ResponseT],
+    ) -> _ResponseT | Coroutine[Any, Any, _ResponseT]:
+        """Answer each query; a large request yields to the event loop.
+
+        The downloads of all queries start before the request waits for any of them.
+        """
+        node = self._node
+        found: list[Any] = []
+        time_slice = TimeSlice(node.server, node.steady_s)
+
+        def attempt(query: Any) -> Any:
+            try:
+                return find(query)
+            except RemotePendingError:
+                return None
+            except RemoteReadError as error:
+                return refuse(error)
+
+        async def finish() -> _ResponseT:
+            for query in queries[len(found) :]:
+                await time_slice.yield_if_expired()
+                if call.connection.transport.is_closing():
+                    raise RefusedError(ErrorCode.REQUEST_TIMED_OUT, "the client has disconnected")
+                found.append(attempt(query))
+            deadline_s = node.loop.time() + DOWNLOAD_WAIT_S
+            for at in [at for at, result in enumerate(found) if result is None]:
+                await time_slice.yield_if_expired()
+                try:
+                    left_s = deadline_s - node.loop.time()
+                    found[at] = await when_downloaded(partial(find, queries[at]), left_s)
+                except RemoteReadError as error:
+                    found[at] = refuse(error)
+            return respond(tuple(found))
+
+        for query in queries:
+            if found and time_slice.is_expired:
+                return finish()
+            found.append(attempt(query))
+        return finish() if None in found else respond(tuple(found))
+
+    def _epoch_end(self, query: EpochQuery) -> EpochEndOffset:
+        topic, partition, epoch = query
+        replica = self._node.find_replica(topic, partition)
+        if replica is None or replica.leading is None:
+            return EpochEndOffset(*self._node.partition_error(topic, partition), -1, -1)
+        epochs = epoch_history(replica.stored, epoch)
+        return EpochEndOffset(
+            0, None, *epochs.end_offset_for(epoch, replica.stored.log.next_offset)
+        )
 
     def _find(self, query: OffsetQuery, *, committed: bool) -> FoundOffset:
         topic, partition, timestamp_ms = query

@@ -246,10 +246,10 @@ class ProduceApi:
             if fast_path.acks == ACKS_LEADER or (
                 fast_path.acks == ACKS_ALL and _is_committed(replica, end)
             ):
-                return fast_path.to_response(correlation_id, offset, log.log_start_offset)
+                return fast_path.to_response(correlation_id, offset, log.local_start_offset)
             if fast_path.acks == ACKS_ALL:
                 call = Call(connection, _PRODUCE, version, correlation_id, b"", encode_produced)
-                results: list[_Result] = [(0, None, offset, -1, log.log_start_offset)]
+                results: list[_Result] = [(0, None, offset, -1, log.local_start_offset)]
                 commit = _DelayedProduce(
                     self._deadlines, DeferredResponse(call), fast_path.timeout_ms, results
                 )
@@ -349,7 +349,7 @@ class ProduceApi:
                 self.records += count
                 self.record_bytes += size_bytes
             pending.appended.append((len(results), replica, replica.leading, end))
-            results.append((0, None, offset, time_ms, log.log_start_offset))
+            results.append((0, None, offset, time_ms, log.local_start_offset))
         return True
 
     def _waits_for_storage(self, pending: _PendingProduce) -> bool:
@@ -451,7 +451,7 @@ class ProduceApi:
                 replica, offsets = target.replica, target.offsets
                 offset, end = offsets[index], offsets[index + 1]
                 pending.appended.append((len(pending.results), replica, replica.leading, end))
-                pending.results.append((0, None, offset, -1, target.log.log_start_offset))
+                pending.results.append((0, None, offset, -1, target.log.local_start_offset))
                 self.batches += 1
                 self.records += end - offset
         for pending, added in zip(requests, places, strict=True):

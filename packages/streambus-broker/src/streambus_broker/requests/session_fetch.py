@@ -9,6 +9,7 @@ Rules:
   only if the broker's limit on a response is lower than the client's.
 - A fetch yields to the event loop between partitions: see `requests.fetch_turns`.
 - A fetch shrinks, or waits, when memory is short: see `network.memory`.
+- A partition that waits for a download is idle; the end of the download makes it due.
 - A session keeps one timer across its requests. Most waits end long before their deadline.
 """
 
@@ -23,7 +24,7 @@ from streambus_broker.network.calls import DeferredResponse
 from streambus_broker.network.steps import Steps, run_to_completion
 from streambus_broker.partitions.consumer_sessions import NO_REPLICA
 from streambus_broker.requests.fetch_turns import backlog_slice_s
-from streambus_protocol import NamedTuple
+from streambus_protocol import ErrorCode, NamedTuple
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -40,6 +41,12 @@ if TYPE_CHECKING:
     from streambus_protocol import FetchPartition, FetchRequest
 
 _NO_ROOM = -1  # no more batches fit, not even a first batch that may exceed the size limits
+_READ_ERRORS = (ErrorCode.STORAGE_FAILED, ErrorCode.CORRUPT_BATCH)
+_UNREADABLE = (-1, -1, -1)
+"""The offsets of a partition whose last result was one of `_READ_ERRORS`.
+
+A repeated error does not end a long poll, because most Kafka clients retry without a backoff.
+"""
 _RESPONSE_BYTES = 4 * 1024 * 1024
 """The maximum size of a fetch response, unless the consumer's minimum fetch size is larger.
 
@@ -288,6 +295,8 @@ class PendingFetch:
         return self._count(self._node.waits.sessions.by_partition[partition_id][self._session])
 
     def _count(self, entry: CachedPartition) -> bool:
+        if entry.offsets is _UNREADABLE:
+            return False
         log, wanted = entry.log, entry.wanted
         return log is None or self._minimum.is_reached(log, wanted[2], wanted[4])
 
@@ -298,8 +307,9 @@ class PendingFetch:
         result = self._reader.read_partition(wanted, read_bytes, session, room_bytes >= 0)
         error, _, end, start, batches, replica, next_offset = result
         if error or replica != NO_REPLICA:
-            entry.offsets, self._respond_now = None, True
+            self._respond_now |= error not in _READ_ERRORS or entry.offsets is not _UNREADABLE
             self._results[entry] = session.convert(entry, result)
+            entry.offsets = _UNREADABLE if error in _READ_ERRORS else None
             return
         topic, partition, offset, _, bytes_max = wanted
         log = self._node.logs[topic, partition]
@@ -318,7 +328,7 @@ class PendingFetch:
         if known != entry.offsets:
             result = (0, None, end, start, b"", NO_REPLICA, -1)
             session.updates[entry] = session.convert(entry, result)
-        if offset < end:
+        if offset < end and not self._node.store.is_pending(log, offset):
             self._omitted[entry] = None
             if batches:  # later partitions may fit; the charge bounds the wasted reads
                 self._respond_now = True

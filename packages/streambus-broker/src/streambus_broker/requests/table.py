@@ -40,6 +40,7 @@ from streambus_broker.requests.producer_ids import ProducersApi
 from streambus_broker.requests.quotas import QuotasApi
 from streambus_broker.requests.schemas import SchemasApi
 from streambus_broker.requests.settings import alter_settings
+from streambus_broker.requests.tiering import TieringApi
 from streambus_broker.requests.topics import TopicsApi
 from streambus_broker.requests.transactions import TransactionsApi
 from streambus_broker.requests.users import UsersApi
@@ -59,6 +60,7 @@ if TYPE_CHECKING:
     from streambus_broker.requests.queues import QueuesApi
     from streambus_broker.schemas.registry import Registry
     from streambus_broker.status.reporter import StatusReporter
+    from streambus_broker.tiering.loader import TieringLoader
 
 _UNAUDITED = None
 """For reads, and for the routine traffic of producers, consumers and brokers.
@@ -318,6 +320,19 @@ def backup_rows(
         _broker(ApiKey.BACKUP_PAUSE, pause, _OPERATE, access.broker, _UNAUDITED),
         _broker(ApiKey.BACKUP_SAVE, save, _OPERATE, access.broker, _UNAUDITED),
         _broker(ApiKey.BACKUP_CHECK, check, _OPERATE, access.broker, _UNAUDITED),
+    )  # fmt: skip
+
+
+def tier_rows(node: Node, quorum: MetadataQuorum, tiering: TieringLoader) -> Iterable[ApiHandler]:
+    """The APIs of tiered storage."""
+    api = TieringApi(node, quorum, tiering)
+    progress = _as_handler(api.progress)
+    return (
+        _client(
+            ApiKey.TIER, api.handle, _OPERATE, access.tier_action, diff.tier_changed,
+            shown=visibility.redact_topics("partitions"),
+        ),
+        _broker(ApiKey.TIER_PROGRESS, progress, _OPERATE, access.broker, _UNAUDITED),
     )  # fmt: skip
 
 

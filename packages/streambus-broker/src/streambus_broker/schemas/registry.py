@@ -54,12 +54,14 @@ class DecodedPayload(NamedTuple):
         kind: ``AVRO``, ``JSON`` or ``PROTOBUF``.
         text: The value as JSON text; empty if it cannot be decoded.
         problem: The decoding error; otherwise empty.
+        retriable: Whether the worker process failed, so that the payload may be valid.
     """
 
     schema_id: int
     kind: str
     text: str
     problem: str
+    retriable: bool = False
 
 
 class ParsedSchema(NamedTuple):
@@ -295,7 +297,7 @@ class Registry:
         ]
 
     async def decode(
-        self, payloads: Sequence[bytes | None], permissions: Permissions
+        self, payloads: Sequence[bytes | None], permissions: Permissions, *, nulls: bool = False
     ) -> list[DecodedPayload | None]:
         """Decode keys or values of records, as serializers for this registry write them.
 
@@ -306,6 +308,7 @@ class Registry:
             payloads: Keys or values as they were read.
             permissions: The caller's permissions. They are checked because a record can carry any
                 schema id, and decoding reveals that schema's fields.
+            nulls: Whether the unset top-level fields of a Protobuf message appear as null.
 
         Returns:
             One result per payload; None if the payload has no schema id that the caller may read.
@@ -332,17 +335,20 @@ class Registry:
                 sources[schema_id] = (record.kind, self.source(record))
         if not to_decode:
             return found
+        retriable = False
         try:
             kinds = {kind for kind, _ in sources.values()}
             responses = await self._worker_client.run_task(
-                kinds, "decode", sources, list(to_decode.values())
+                kinds, "decode", sources, list(to_decode.values()), nulls
             )
         except SchemaError as error:
-            responses = [("", error.detail)] * len(to_decode)
+            responses, retriable = [("", error.detail)] * len(to_decode), True
         for (index, (schema_id, _)), (text, problem) in zip(
             to_decode.items(), responses, strict=True
         ):
-            found[index] = DecodedPayload(schema_id, sources[schema_id][0], text, problem)
+            found[index] = DecodedPayload(
+                schema_id, sources[schema_id][0], text, problem, retriable
+            )
         return found
 
     async def encode(self, record: SchemaRecord, text: str, message: str = "") -> bytes:

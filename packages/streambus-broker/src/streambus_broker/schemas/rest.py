@@ -329,7 +329,7 @@ class _RequestHandler:
             payloads = [None if each is None else base64.b64decode(each) for each in records]
         except (binascii.Error, TypeError, ValueError) as error:
             raise SchemaError(400, f"records: invalid base64: {error}") from error
-        found = await self._registry.decode(payloads, self._permissions)
+        found = await self._registry.decode(payloads, self._permissions, nulls=self._flag("nulls"))
         return [None if each is None else each._asdict() for each in found]
 
     # --- changing --------------------------------------------------------------------------------

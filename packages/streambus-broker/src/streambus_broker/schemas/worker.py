@@ -171,19 +171,21 @@ def _serialize(source: Any) -> str:
     return protobuf.serialize_descriptor(_parse("PROTOBUF", Source(*source)))
 
 
-def _decode(schemas: dict[int, Any], records: Any) -> list[tuple[str, str]]:
+def _decode(schemas: dict[int, Any], records: Any, nulls: bool = False) -> list[tuple[str, str]]:
     """Decode records; return (JSON text, error) of each.
 
     Args:
         schemas: (kind, source) by id.
         records: (schema id, the bytes after the id).
+        nulls: Whether Protobuf's unset fields appear as null.
     """
     found = []
     for schema_id, data in records:
         kind, source = schemas[schema_id]
         try:
             parsed = _parse(kind, Source(*source))
-            found.append((format_of(kind).decode(parsed, data), ""))
+            options = {"nulls": nulls} if kind == "PROTOBUF" else {}
+            found.append((format_of(kind).decode(parsed, data, **options), ""))
         except Exception as error:  # noqa: BLE001 - a decoder failure affects one record
             found.append(("", str(error) or type(error).__name__))
     return found

@@ -2,7 +2,8 @@
 
 Each chunk is one atomic write, which deletes the damaged range and inserts the original batches. So
 a reader sees either the corruption or the records, never a gap. Batches keep their offsets, epochs
-and bytes. Bookkeeping keys, such as log start offsets, are rewritten from memory.
+and bytes. Bookkeeping keys, such as log start offsets, are rewritten from memory. Records that no
+other replica has on its disk are copied from the remote log.
 
 A compacted log may differ between replicas until each has compacted it, and corruption prevents
 this replica from compacting. An old value must not reappear without its tombstone. So the repair
@@ -11,8 +12,10 @@ copies the whole compacted part, from a replica that has finished compacting.
 
 from __future__ import annotations
 
+import copy
 from typing import TYPE_CHECKING
 
+from streambus_broker.errors import RemoteReadError
 from streambus_broker.log.keys import (
     DIRECTORY_GENERATION_KEY,
     KEY,
@@ -29,6 +32,7 @@ from streambus_broker.log.keys import (
     repaired_key,
 )
 from streambus_broker.log.partition import NO_TIMESTAMP
+from streambus_broker.log.remote_reads import when_downloaded
 from streambus_broker.network.peers import PeerError
 from streambus_broker.partitions.digest import comparable_from, has_committed_mark
 from streambus_broker.quorum.identity import storage_id_entry
@@ -94,7 +98,7 @@ def _extend_over_compacted(replica: Replica, span: DamagedSpan) -> DamagedSpan:
     """Extend a span to the whole compacted part of the log, if the two overlap."""
     log, partition_id = replica.stored.log, replica.partition_id
     compacted_end = comparable_from(log)
-    if max(span.first, log.log_start_offset) >= compacted_end:
+    if max(span.first, log.local_start_offset) >= compacted_end:
         return span
     stop_key = max(span.stop_key, batch_key(partition_id, compacted_end))
     return DamagedSpan(0, max(span.end, compacted_end), partition_prefix(partition_id), stop_key)
@@ -170,7 +174,7 @@ class Repairer:
             stored, partition_id = replica.stored, replica.partition_id
             log = stored.log
             mark = LogStartState(
-                log.log_start_offset, log.next_offset, log.end_position, log.max_timestamp_ms
+                log.local_start_offset, log.next_offset, log.end_position, log.max_timestamp_ms
             )
             entries[log_start_key(partition_id)] = encode_log_start(mark)
             entries[epochs_key(partition_id)] = stored.epochs.encode()
@@ -204,9 +208,9 @@ class Repairer:
         """Restore one partition's unreadable records from another replica; see `repair`."""
         node, log = self._node, replica.stored.log
         span = _extend_over_compacted(replica, span)
-        position, start_key = max(span.first, log.log_start_offset), span.start_key
+        position, start_key = max(span.first, log.local_start_offset), span.start_key
         while start_key < span.stop_key:
-            before = replica.stored.write_position().cuts, log.log_start_offset
+            before = replica.stored.write_position().cuts, log.local_start_offset
             end = min(span.end, log.next_offset)
             batches: list[tuple[BatchHeader, bytes]] = []
             if position < end:
@@ -215,8 +219,8 @@ class Repairer:
                 )
             if node.replicas.get(replica.partition_id) is not replica:
                 return  # the replica was removed from this broker meanwhile
-            if before != (replica.stored.write_position().cuts, log.log_start_offset):
-                position = max(position, log.log_start_offset)
+            if before != (replica.stored.write_position().cuts, log.local_start_offset):
+                position = max(position, log.local_start_offset)
                 continue
             wanted = [each for each in batches if span.first <= each[0].base_offset < end]
             reached = batches[-1][0].next_offset if batches else end
@@ -296,9 +300,22 @@ class Repairer:
                 return await self._fetch_from(replica, broker_id, offset)
             except (NotRepairedError, PeerError, ProtocolError) as error:
                 reasons.append(f"broker {broker_id}: {error}")
+        try:
+            if batches := await when_downloaded(lambda: self._read_remote(replica, offset)):
+                return [(header, bytes(view)) for header, view in iterate_batches(batches)]
+        except RemoteReadError as error:
+            reasons.append(error.detail)
         why = "; ".join(reasons) or "no other broker has a replica that is in sync"
         where = f"{replica.topic}[{replica.partition}]"
         raise NotRepairedError(f"no other broker can supply {where} from offset {offset} ({why})")
+
+    def _read_remote(self, replica: Replica, offset: int) -> bytes:
+        """Read the remote copy of local batches; the result is empty if there is none."""
+        log = copy.copy(replica.stored.log)
+        if log.remote is None or not log.remote.start_offset <= offset < log.remote.end_offset:
+            return b""
+        log.local_start_offset = log.high_watermark = log.remote.end_offset
+        return self._node.store.read(log, offset, CHUNK_BYTES)
 
     async def _fetch_from(
         self, replica: Replica, broker_id: int, offset: int
@@ -311,6 +328,8 @@ class Repairer:
         peer_log = await link.request(digest_request, ReplicaDigestResponse, _RESPONSE_TIMEOUT_S)
         if peer_log.error:
             raise NotRepairedError(peer_log.detail or "cannot describe its log")
+        if replica.stored.log.remote is not None and peer_log.log_start_offset > offset:
+            raise NotRepairedError("no longer has those records on its disk")
         rack = self._node.state.brokers[broker_id].rack or ""  # followers serve only their rack
         wanted = FetchPartition(topic, partition, offset, -1, CHUNK_BYTES)
         request = FetchRequest(0, 0, CHUNK_BYTES, (wanted,), rack)

@@ -302,7 +302,10 @@ class Scrubber:
         for replica in filter(None, map(replicas.get, [low] if low == high else replicas)):
             span, log = span_of(damage, replica.partition_id), replica.stored.log
             if span is not None and span.first < log.next_offset:
-                first, last = max(span.first, log.log_start_offset), min(span.end, log.next_offset)
+                first, last = (
+                    max(span.first, log.local_start_offset),
+                    min(span.end, log.next_offset),
+                )
                 where = f"{replica.topic}[{replica.partition}]"
                 named.append(f"{where} offsets {first} to {max(first, last - 1)}")
         return ", ".join(named)
@@ -432,7 +435,7 @@ class Scrubber:
         Raises:
             NotRepairedError: The vote is still undecided.
         """
-        start = max(request.start_offset, replica.stored.log.log_start_offset)
+        start = max(request.start_offset, replica.stored.log.local_start_offset)
         is_here = self._node.replicas.get(replica.partition_id) is replica
         if not is_here or start >= request.stop_offset:
             return None

@@ -65,8 +65,8 @@ def check_data(data_dir: Path) -> Iterator[CheckResult]:
             yield CheckResult(what, "", str(folder), _permission_problem(folder, data_dir))
 
 
-def check_backup(folder: Path) -> Iterator[CheckResult]:
-    """Check that a backup's folder, if this machine has it, is closed to other users.
+def check_store(purpose: str, folder: Path) -> Iterator[CheckResult]:
+    """Check that a store's folder, if this machine has it, is closed to other users.
 
     Group read permission is allowed, because the brokers that share the folder may run as different
     users.
@@ -74,7 +74,7 @@ def check_backup(folder: Path) -> Iterator[CheckResult]:
     if os.path.isdir(folder):
         problem = f"others on this machine may read it; chmod o= {folder}"
         is_open = folder.stat().st_mode & (stat.S_IROTH | stat.S_IXOTH)
-        yield CheckResult("backup", "", str(folder), problem if is_open else "")
+        yield CheckResult(purpose, "", str(folder), problem if is_open else "")
 
 
 def check_password(profile: Path) -> Iterator[CheckResult]:

@@ -14,6 +14,7 @@ from streambus_broker.controller.topic_defaults import SETTING_NAMES
 from streambus_broker.network.calls import Call, TimeSlice
 from streambus_broker.quorum.describe import describe_cluster
 from streambus_broker.status.queues import QueueMonitor
+from streambus_broker.status.tiering import tier_conditions
 from streambus_protocol import (
     BrokerCondition,
     BrokerHost,
@@ -36,6 +37,7 @@ if TYPE_CHECKING:
     from streambus_broker.quorum.metadata import MetadataQuorum
     from streambus_broker.status.stalls import StallDetector
     from streambus_broker.telemetry.health import Health
+    from streambus_broker.tiering.loader import TieringLoader
     from streambus_protocol import BrokerStatusRequest, QueuePartitionStatus
 
 _SLOW_SYNC_S = 1.0
@@ -50,6 +52,7 @@ class StatusReporter:
         stalls: Watches the partitions that this broker leads.
         health: Returns the health of each of this broker's components.
         queues: Returns the group and the status of each queue partition that this broker leads.
+        tiering: Holds the service of tiered storage.
     """
 
     def __init__(
@@ -59,12 +62,14 @@ class StatusReporter:
         stalls: StallDetector,
         health: Callable[[], Health],
         queues: Callable[[], Iterable[tuple[str, QueuePartitionStatus]]],
+        tiering: TieringLoader,
     ) -> None:
         self.stalls = stalls
         self._node = node
         self._quorum = quorum
         self._health = health
         self._queues = queues
+        self._tiering = tiering
         self._queue_monitor = QueueMonitor()
 
     def check(self) -> Coroutine[Any, Any, None] | None:
@@ -104,6 +109,9 @@ class StatusReporter:
                 *self._peer_conditions(),
                 *self.stalls.conditions(),
                 *self._queue_monitor.conditions,
+                *tier_conditions(
+                    node, self._tiering.service, is_controller=self._quorum.is_controller
+                ),
             ),
             layout,
         )

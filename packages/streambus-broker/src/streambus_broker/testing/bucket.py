@@ -53,6 +53,10 @@ class SimulatedBucket:
             raise FileNotFoundError(name)
         return self.objects[name]
 
+    async def read_range(self, name: str, start: int, size_bytes: int) -> bytes | memoryview:
+        """Read a part of an object; see `streambus_broker.environment.ObjectStore`."""
+        return (await self.read(name))[start : start + size_bytes]
+
     async def names(self, folder: str, after: str = "", limit: int | None = None) -> list[str]:
         """List up to ``limit`` objects of a folder in order, starting after the name ``after``."""
         await self._serve(folder)

@@ -445,6 +445,8 @@ def _timestamp_at(
 
 def _fetch_error_of(response: FetchResponse) -> tuple[int, str | None]:
     partition = response.partitions[0]
+    if partition.error in (ErrorCode.STORAGE_FAILED, ErrorCode.CORRUPT_BATCH):
+        return 0, None  # a description must not wait until a tier's store is repaired
     return partition.error, partition.detail
 
 

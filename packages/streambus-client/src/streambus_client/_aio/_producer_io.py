@@ -229,6 +229,7 @@ class AsyncSendingClient(AsyncEncodingClient):
         keys: Sequence[bytes | None] | None,
         partition: int | None,
         timestamp_ms: int | None,
+        check: Callable[[], None] = lambda: None,
     ) -> AsyncSendManyFuture:
         timestamp_ms = self._now_ms() if timestamp_ms is None else validate_timestamp(timestamp_ms)
         if partition is not None:
@@ -245,6 +246,7 @@ class AsyncSendingClient(AsyncEncodingClient):
                 if IS_ASYNC:
                     await self._maybe_yield()
                 while True:
+                    check()
                     with self._lock:
                         self._check_accepting()
                         if core.accumulator.has_room(part.size_bytes):

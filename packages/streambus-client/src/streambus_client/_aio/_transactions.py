@@ -33,6 +33,7 @@ from streambus_client._producer.transactions import (
     transactional_options,
     uncertain_error,
 )
+from streambus_client._types import ReadableTopic
 from streambus_client.errors import (
     ClientClosedError,
     InvalidArgumentError,
@@ -43,7 +44,7 @@ from streambus_client.errors import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Sequence
     from types import TracebackType
 
     from streambus_client._aio._producer_io import AsyncSendingClient
@@ -299,6 +300,53 @@ class AsyncTransaction:
             # Checked again after every wait: a late record would join the next transaction.
             await self._client._submit(
                 topic, value, key, partition, headers, timestamp_ms, self._check
+            )
+        finally:
+            self._returns += 1
+
+    @overload
+    async def send_many(
+        self,
+        topic: str,
+        values: Sequence[bytes | None],
+        keys: Sequence[str | bytes | None] | None = None,
+        *,
+        partition: int | None = None,
+        timestamp_ms: int | None = None,
+    ) -> None: ...
+    @overload
+    async def send_many(
+        self,
+        topic: Topic[K, V],
+        values: Sequence[V],
+        keys: Sequence[K] | None = None,
+        *,
+        partition: int | None = None,
+        timestamp_ms: int | None = None,
+    ) -> None: ...
+    @counted
+    async def send_many(
+        self,
+        topic: Any,
+        values: Sequence[Any],
+        keys: Sequence[Any] | None = None,
+        *,
+        partition: int | None = None,
+        timestamp_ms: int | None = None,
+    ) -> None:
+        """Add many records, with less work per record than ``send``.
+
+        The arguments are those of ``Producer.submit_many``. The errors are those of ``send``; if
+        one record is invalid, none is added.
+        """
+        if not IS_ASYNC:
+            self._calls += 1
+        try:
+            self._check()
+            if isinstance(topic, ReadableTopic):
+                topic, values, keys = await self._client._encode_many(topic, values, keys)
+            await self._client._submit_many(
+                topic, values, keys, partition, timestamp_ms, self._check
             )
         finally:
             self._returns += 1

@@ -38,6 +38,7 @@ from streambus_client._admin.links import (
     promote_link,
     wait_for_link,
 )
+from streambus_client._admin.permissions import check_permission
 from streambus_client._admin.queue_creation import create_queue
 from streambus_client._admin.queue_definition import define_queue
 from streambus_client._admin.queue_jobs import list_jobs
@@ -52,6 +53,7 @@ from streambus_client._admin.reassignments import (
 from streambus_client._admin.replica_check import compare_replicas
 from streambus_client._admin.schemas import request_schemas
 from streambus_client._admin.settings import format_config, format_config_changes
+from streambus_client._admin.tiering import alter_tiering, discard_remote
 from streambus_client._admin.topics import (
     alter_topic,
     broker_health,
@@ -97,6 +99,7 @@ if TYPE_CHECKING:
     from streambus_client._admin.queues import QueueInfo, RedriveResult
     from streambus_client._admin.reassignments import ClusterSetting, CopyProgress, ReplicaMove
     from streambus_client._admin.replica_check import ReplicaDifference
+    from streambus_client._admin.tiering import TieringStatus
     from streambus_client._admin.transactions import TransactionInfo
     from streambus_client._admin.users import User
     from streambus_client._group.retries import Retry
@@ -861,6 +864,21 @@ class Admin(Client):
         """
         return self._run(alter_grants(self._session, user, add, remove, self._deadline()))
 
+    def check_permission(
+        self, operation: Literal["read", "write", "create", "join"], name: str
+    ) -> None:
+        """Test one of the caller's own permissions. Changes nothing, but a refusal is audited.
+
+        Args:
+            operation: ``read``, ``write`` or ``create`` for a topic; ``join`` for a group.
+            name: the topic or group, which need not exist.
+
+        Raises:
+            NotAllowedError: the operation is not allowed; the message names the missing grant.
+            BrokerUnreachableError: no broker responded in time.
+        """
+        self._run(check_permission(self._session, operation, name, self._deadline()))
+
     def alter_quota(
         self, holder: str = "", limits: Mapping[str, object | None] | None = None
     ) -> dict[str, dict[str, int]]:
@@ -1079,6 +1097,58 @@ class Admin(Client):
             BrokerUnreachableError: no controller responded in time.
         """
         self._run(restore_metadata(self._session, "end", metadata, self._deadline()))
+
+    # --- Tiered storage ---------------------------------------------------------------------------
+
+    def start_tiering(self, url: str, *, take_over: bool = False) -> TieringStatus:
+        """Set the store for the old records of topics with local retention, or resume using it.
+
+        Args:
+            url: a folder that all brokers share, ``s3://BUCKET/PREFIX``, ``gs://…`` or ``az://…``.
+            take_over: confirm that no other copy of this cluster still uses the store.
+
+        Raises:
+            BrokerError: the location is unusable, or the cluster has another store.
+            NotAllowedError: the caller is not an administrator.
+            BrokerUnreachableError: no controller responded in time.
+        """
+        return self._run(
+            alter_tiering(self._session, "start", self._deadline(), url, take_over=take_over)
+        )
+
+    def stop_tiering(self) -> TieringStatus:
+        """Stop using the store.
+
+        Raises:
+            BrokerError: some records are only in the store.
+            NotAllowedError: the caller may not operate the cluster.
+            BrokerUnreachableError: no controller responded in time.
+        """
+        return self._run(alter_tiering(self._session, "stop", self._deadline()))
+
+    def discard_remote_records(self, topic: str, partition: int, *, before: int) -> None:
+        """Give up a partition's oldest remote records. Copies on the brokers' disks stay readable.
+
+        Args:
+            topic: the tiered topic.
+            partition: the partition's number.
+            before: the first offset to keep; at most the end of the remote records.
+
+        Raises:
+            BrokerError: the partition does not exist, or the offset is too high.
+            NotAllowedError: the caller is not an administrator.
+            BrokerUnreachableError: no controller responded in time.
+        """
+        self._run(discard_remote(self._session, topic, partition, before, self._deadline()))
+
+    def describe_tiering(self) -> TieringStatus:
+        """Report the store, its problems, and the sizes of the tiered partitions.
+
+        Raises:
+            NotAllowedError: the caller may not operate the cluster.
+            BrokerUnreachableError: no controller responded in time.
+        """
+        return self._run(alter_tiering(self._session, "status", self._deadline()))
 
     # --- Cluster links ----------------------------------------------------------------------------
 

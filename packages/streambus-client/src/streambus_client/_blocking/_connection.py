@@ -123,6 +123,8 @@ class BlockingConnection:
             if self._options.login is not None:
                 self._log_in(self._options.login, max(deadline, monotonic() + LOGIN_TIMEOUT_S))
         except BaseException as error:
+            if self.closed and endpoint is not None and isinstance(error, TimeoutError):
+                raise  # a signal handler's, which `_fail` has re-raised
             closed_locally = self.closed and endpoint is None
             self.close()
             if endpoint is not None:

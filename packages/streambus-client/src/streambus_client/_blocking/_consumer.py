@@ -82,6 +82,8 @@ class Consumer(MemberShell, KeyValueGeneric[K, V]):
         session_timeout_ms: a member that sends no heartbeat for this long loses its partitions;
             6,000 to 1,800,000. It is a setting of the whole group, which the consumer changes if
             it differs. None keeps the group's value, 10 seconds by default.
+        wait_for_topics: a group member waits for a name or pattern that matches no topic, and reads
+            the others meanwhile, instead of raising ``TopicNotFoundError``.
         on_assigned: called with a list of partitions before their first record comes. The callback
             runs again if a cancellation or Ctrl-C interrupted it.
         on_revoked: called with a list of partitions before they go to another member, or as soon
@@ -126,6 +128,7 @@ class Consumer(MemberShell, KeyValueGeneric[K, V]):
         commit: CommitMode = "done",
         handler_timeout_ms: float = 600_000,
         session_timeout_ms: int | None = None,
+        wait_for_topics: bool = False,
         on_assigned: OnPartitions | None = None,
         on_revoked: OnPartitions | None = None,
         start: Start = "latest",
@@ -176,6 +179,7 @@ class Consumer(MemberShell, KeyValueGeneric[K, V]):
                 commit=commit,
                 handler_timeout_ms=handler_timeout_ms,
                 session_timeout_ms=session_timeout_ms,
+                wait_for_topics=wait_for_topics,
                 on_assigned=on_assigned,
                 on_revoked=on_revoked,
             ),

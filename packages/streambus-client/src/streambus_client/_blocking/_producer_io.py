@@ -223,6 +223,7 @@ class SendingClient(EncodingClient):
         keys: Sequence[bytes | None] | None,
         partition: int | None,
         timestamp_ms: int | None,
+        check: Callable[[], None] = lambda: None,
     ) -> SendManyFuture:
         timestamp_ms = self._now_ms() if timestamp_ms is None else validate_timestamp(timestamp_ms)
         if partition is not None:
@@ -237,6 +238,7 @@ class SendingClient(EncodingClient):
         try:
             for part in runs:
                 while True:
+                    check()
                     with self._lock:
                         self._check_accepting()
                         if core.accumulator.has_room(part.size_bytes):

@@ -35,6 +35,7 @@ from streambus_client._producer.transactions import (
     transactional_options,
     uncertain_error,
 )
+from streambus_client._types import ReadableTopic
 from streambus_client.errors import (
     ClientClosedError,
     InvalidArgumentError,
@@ -45,7 +46,7 @@ from streambus_client.errors import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Sequence
     from types import TracebackType
 
     from streambus_client._blocking._producer_io import SendingClient
@@ -266,6 +267,50 @@ class Transaction:
                 self._check()
             # Checked again after every wait: a late record would join the next transaction.
             self._client._submit(topic, value, key, partition, headers, timestamp_ms, self._check)
+        finally:
+            self._returns += 1
+
+    @overload
+    def send_many(
+        self,
+        topic: str,
+        values: Sequence[bytes | None],
+        keys: Sequence[str | bytes | None] | None = None,
+        *,
+        partition: int | None = None,
+        timestamp_ms: int | None = None,
+    ) -> None: ...
+    @overload
+    def send_many(
+        self,
+        topic: Topic[K, V],
+        values: Sequence[V],
+        keys: Sequence[K] | None = None,
+        *,
+        partition: int | None = None,
+        timestamp_ms: int | None = None,
+    ) -> None: ...
+    @counted
+    def send_many(
+        self,
+        topic: Any,
+        values: Sequence[Any],
+        keys: Sequence[Any] | None = None,
+        *,
+        partition: int | None = None,
+        timestamp_ms: int | None = None,
+    ) -> None:
+        """Add many records, with less work per record than ``send``.
+
+        The arguments are those of ``Producer.submit_many``. The errors are those of ``send``; if
+        one record is invalid, none is added.
+        """
+        self._calls += 1
+        try:
+            self._check()
+            if isinstance(topic, ReadableTopic):
+                topic, values, keys = self._client._encode_many(topic, values, keys)
+            self._client._submit_many(topic, values, keys, partition, timestamp_ms, self._check)
         finally:
             self._returns += 1
 

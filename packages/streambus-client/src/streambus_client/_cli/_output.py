@@ -14,6 +14,8 @@ if TYPE_CHECKING:
 
 _SENTINEL_MEANINGS = {
     "default_replication_factor": "the broker count, up to 3",
+    "local_retention_bytes": "no limit",
+    "local_retention_ms": "no limit",
     "min_insync_replicas": "a majority",
     "replication_throttle_bytes_per_s": "no limit",
     "retention_bytes": "no limit",

@@ -69,11 +69,13 @@ BUILT_IN = {
 PLUGIN_HELP = {
     "serve": "Run a broker. (streambus-broker)",
     "backup": "Back up the cluster continuously, and verify backups. (streambus-broker)",
+    "tier": "Keep old records in a folder or an object store. (streambus-broker)",
     "recover": "Rebuild a cluster that has lost its majority. (streambus-broker)",
     "restore": "Restore a cluster or topics to a point in time. (streambus-broker)",
     "security": "Manage TLS certificates. (streambus-broker)",
     "kubernetes": "Run a cluster in Kubernetes. (streambus-broker)",
     "demo": "Show that a broker loses no data, even on kill -9. (streambus-broker)",
+    "connect": "Run connectors to databases, files and webhooks. (streambus-connect)",
     "migrate": "Migrate from Apache Kafka. (streambus-migrate)",
     "storage": "Inspect a data directory. (streambus-storage)",
 }

@@ -217,8 +217,9 @@ class BoundedRead:
         if self._idle is None or self._idle[1] != offsets:
             self._idle = (now, offsets)
         elif self._timeout_s is not None and now - self._idle[0] >= self._timeout_s:
+            cause = "".join(f"; {each.reason}" for each in self._core.session.waits.all()[:1])
             raise RequestTimedOutError(
                 f"no progress for {self._timeout_s:g} s: {incomplete[0]} was not read to offset"
-                f" {self.ends[incomplete[0]]}"
+                f" {self.ends[incomplete[0]]}{cause}"
             )
         return False

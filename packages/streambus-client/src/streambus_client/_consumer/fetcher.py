@@ -113,6 +113,7 @@ class Fetcher(FetchBuffer):
         self._routed_until = math.inf
         self._routed_end_of = self.end_of
         self._suspended: dict[PartitionReader, None] = {}
+        self._unreadable: set[PartitionReader] = set()  # their brokers' storage has failed
         self._node_blocked_until: dict[int, float] = {}
         self._node_backoffs: dict[int, Backoff] = {}
         self._failures: dict[str, TopicFailure] = {}
@@ -131,7 +132,7 @@ class Fetcher(FetchBuffer):
         for gone in [where for where in self._readers if where not in wanted]:
             self._suspended.pop(self._readers[gone], None)
             self._readers[gone].close()
-            del self._readers[gone]
+            self._end_wait(self._readers.pop(gone))
         for where in wanted:
             if where not in self._readers:
                 backoff, read_replica = (
@@ -355,6 +356,7 @@ class Fetcher(FetchBuffer):
         if (
             len(self._readers) != 1
             or not self._no_backoff
+            or self._unreadable
             or self._in_flight
             or self.worklists.ready
             or self.end_of is not None
@@ -482,6 +484,10 @@ class Fetcher(FetchBuffer):
                 continue
             reader.leader_epoch = reader.requested_epoch
             reader.high_watermark = high_watermark
+            if self._unreadable and (
+                batches or max(next_offset, reader.fetch_offset) >= high_watermark
+            ):
+                self._end_wait(reader)  # an empty result may only mean that a download is running
             reader.backoff.reset()
             reader.place.on_success()
             if batches or next_offset >= 0:
@@ -493,6 +499,11 @@ class Fetcher(FetchBuffer):
                 reader.leave_session()
                 if preferred_replica != call.node_id:
                     self._switch_to_replica(reader, preferred_replica, now)
+
+    def _end_wait(self, reader: PartitionReader) -> None:
+        if reader in self._unreadable:
+            self._unreadable.remove(reader)
+            self._session.waits.finish(f"records of {reader.where}")
 
     def _partition_failed(
         self, reader: PartitionReader, node: int, result: FetchedPartition, now: float
@@ -632,7 +643,11 @@ class Fetcher(FetchBuffer):
         if isinstance(error, OffsetOutOfRangeError):
             self._out_of_range(reader, error, result.high_watermark, now)
             return
-        if error.retriable or result.error in STALE_METADATA_CODES:
+        if result.error == ErrorCode.STORAGE_FAILED:
+            self._unreadable.add(reader)
+            self._session.waits.record(f"records of {reader.where}", result.detail or error)
+        is_corrupt = result.error == ErrorCode.CORRUPT_BATCH  # only a producer's retry can help
+        if (error.retriable and not is_corrupt) or result.error in STALE_METADATA_CODES:
             self._session.cluster.mark_stale(reader.where.topic)
             reader.blocked_until = now + reader.backoff.next_wait_s()
             return

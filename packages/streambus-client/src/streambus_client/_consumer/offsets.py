@@ -111,7 +111,8 @@ def _request_offsets(
             found[where] = result.offset
             continue
         refused = error_for(result.error, str(where), result.detail or "")
-        if not refused.retriable and result.error not in STALE_METADATA_CODES:
+        is_corrupt = result.error == ErrorCode.CORRUPT_BATCH  # only a producer's retry can help
+        if is_corrupt or (not refused.retriable and result.error not in STALE_METADATA_CODES):
             raise refused
         session.cluster.mark_stale(where.topic)
         failure = refused

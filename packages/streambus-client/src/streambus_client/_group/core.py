@@ -230,7 +230,7 @@ class GroupCore:
             if claim.awaits_seek and self.membership.owns(claim):
                 raise failure
         unmatched = self.membership.unmatched
-        if unmatched != self._reported_unmatched:
+        if unmatched != self._reported_unmatched and not self.options.wait_for_topics:
             self._reported_unmatched = unmatched
             missing = f"no topic matches {', '.join(unmatched)}"
             if unmatched and self.membership.parallel and self.membership.matched >= {*unmatched}:

@@ -47,6 +47,7 @@ class GroupOptions:
         on_revoked: called before partitions are revoked, or as soon as the member detects that it
             has lost them.
         session_timeout_ms: the session timeout to set for the group; None leaves it unchanged.
+        wait_for_topics: whether a name or pattern may match no topic.
     """
 
     group: str
@@ -56,6 +57,7 @@ class GroupOptions:
     on_assigned: OnPartitions | None
     on_revoked: OnPartitions | None
     session_timeout_ms: int | None = None
+    wait_for_topics: bool = False
 
     @classmethod
     def make(
@@ -68,6 +70,7 @@ class GroupOptions:
         on_assigned: OnPartitions | None,
         on_revoked: OnPartitions | None,
         session_timeout_ms: int | None = None,
+        wait_for_topics: bool = False,
     ) -> GroupOptions | None:
         """Validate the arguments and build the options; return None if no group is given.
 
@@ -84,7 +87,11 @@ class GroupOptions:
             session_timeout_ms = validate_int(
                 "session_timeout_ms", session_timeout_ms, _SESSION_MS_MIN, _SESSION_MS_MAX
             )
+        if type(wait_for_topics) is not bool:
+            raise InvalidArgumentError("wait_for_topics", f"is {wait_for_topics!r}; use a bool")
         if group is None:
+            if wait_for_topics:
+                raise InvalidArgumentError("group", "is missing: wait_for_topics requires it")
             if session_timeout_ms is not None:
                 raise InvalidArgumentError("group", "is missing: session_timeout_ms requires it")
             if member_name is not None or on_assigned is not None or on_revoked is not None:
@@ -103,6 +110,7 @@ class GroupOptions:
             on_assigned,
             on_revoked,
             session_timeout_ms,
+            wait_for_topics,
         )
 
 

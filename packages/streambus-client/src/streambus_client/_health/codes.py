@@ -153,6 +153,23 @@ KINDS = {
     "backup_failing": Kind(
         "the backup: {detail}", "Remove the cause, then check `streambus backup status`."
     ),
+    "tier_damaged": Kind(
+        "tiered storage on {brokers}: {detail}",
+        "`streambus tier verify` lists the damage. Put back a copy of the object;"
+        " `streambus tier start URL` rebuilds a manifest, and `streambus tier discard` gives up"
+        " lost records.",
+        (READ,),
+    ),
+    "tier_failing": Kind(
+        "tiered storage on {brokers}: {detail}",
+        "Restore access to the store before the disks fill; `streambus tier status` shows the"
+        " backlog.",
+    ),
+    "tier_suspended": Kind(
+        "tiered storage: {detail}",
+        "Make sure that no copy of this cluster uses the store, then run"
+        " `streambus tier start URL --take-over`.",
+    ),
     "link_failing": Kind(
         "{detail}",
         "Remove the cause, then check `streambus link status NAME`. If the source is lost,"
@@ -200,6 +217,11 @@ KINDS = {
         "Repair the handler, then run them again with `streambus group redrive {group}` before"
         " retention deletes them. To keep such records, use"
         " `streambus group settings {group} -c dead_letter_topic=TOPIC`.",
+        is_warning=True,
+    ),
+    "tier_not_started": Kind(
+        "{partitions} {has} a local retention, but the cluster has no store",
+        "Run `streambus tier start URL`. Until then, all records stay on the disks.",
         is_warning=True,
     ),
     "broker_degraded": Kind(

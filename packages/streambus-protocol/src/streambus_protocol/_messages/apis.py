@@ -18,6 +18,7 @@ from streambus_protocol._messages import groups as gm
 from streambus_protocol._messages import links as km
 from streambus_protocol._messages import queues as qm
 from streambus_protocol._messages import status as sm
+from streambus_protocol._messages import tiering as rm
 from streambus_protocol._messages import transactions as tm
 from streambus_protocol._tuples import NamedTuple
 from streambus_protocol.errors import UnsupportedApiError, UnsupportedVersionError
@@ -70,6 +71,7 @@ class ApiKey(IntEnum):
     IMPORT = 50
     BACKUP = 51
     RESTORE = 52
+    TIER = 53
     AUTHENTICATE = 60
     ALTER_USER = 61
     NEW_TOKEN = 62
@@ -102,6 +104,7 @@ class ApiKey(IntEnum):
     BACKUP_SAVE = 121
     BACKUP_CHECK = 122
     BACKUP_PAUSE = 123
+    TIER_PROGRESS = 124
     LINK_PROGRESS = 130
     LINK_OFFSETS = 131
     LINK_PAUSE = 132
@@ -215,6 +218,7 @@ APIS: dict[int, Api] = {
         Api(ApiKey.IMPORT, 0, 2, om.ImportRequest, om.ImportResponse),
         Api(ApiKey.BACKUP, 0, 2, bm.BackupRequest, bm.BackupResponse),
         Api(ApiKey.RESTORE, 0, 0, bm.RestoreRequest, bm.RestoreResponse),
+        Api(ApiKey.TIER, 0, 0, rm.TierRequest, rm.TierResponse),
         Api(ApiKey.AUTHENTICATE, 0, 0, lm.AuthenticateRequest, lm.AuthenticateResponse),
         Api(ApiKey.ALTER_USER, 0, 0, lm.AlterUserRequest, lm.AlterUserResponse),
         Api(ApiKey.NEW_TOKEN, 0, 0, lm.NewTokenRequest, lm.NewTokenResponse),
@@ -252,6 +256,7 @@ APIS: dict[int, Api] = {
         Api(ApiKey.BACKUP_SAVE, 0, 0, bm.BackupSaveRequest, bm.BackupSaveResponse),
         Api(ApiKey.BACKUP_CHECK, 0, 0, bm.BackupCheckRequest, bm.BackupCheckResponse),
         Api(ApiKey.BACKUP_PAUSE, 0, 0, bm.BackupPauseRequest, bm.BackupPauseResponse),
+        Api(ApiKey.TIER_PROGRESS, 0, 0, rm.TierProgressRequest, rm.TierResponse),
         Api(ApiKey.LINK_PROGRESS, 0, 1, km.LinkProgressRequest, km.LinkProgressResponse),
         Api(ApiKey.LINK_OFFSETS, 0, 1, km.LinkOffsetsRequest, km.LinkResponse),
         Api(ApiKey.LINK_PAUSE, 0, 0, km.LinkPauseRequest, km.LinkCheckpointResponse),

@@ -44,7 +44,8 @@ class BackupEndsRequest(NamedTuple):
 class BackupEndsResponse(NamedTuple):
     """The partitions whose offsets changed since the response that carried the request's token.
 
-    If the broker does not know that token, it lists all partitions that it leads.
+    If the broker does not know that token, it lists all partitions that it leads. A partition's
+    offsets are -1 while it waits for tiered storage; ``detail`` then names any failure.
     """
 
     error: UInt16

@@ -286,6 +286,9 @@ class ReplicaData(NamedTuple):
     A ``diverging_end`` of 0 or more means that the logs differ. The value is then the leader's end
     offset for ``diverging_epoch``, and the response carries no other data for the partition.
     ``compactions``: the marks that the follower lacks, to be stored after ``batches``.
+    With OFFSET_OUT_OF_RANGE, ``log_start_offset`` is the start of the leader's local log, and
+    ``high_watermark`` is -1. If the leader has remote records, it is the earliest offset instead,
+    and ``batches`` may hold the producer state before the local log.
     """
 
     partition_id: Int64

@@ -3,7 +3,8 @@
 A setting is one of four kinds:
 
 - It has a native equivalent, and is stored as that.
-- It affects only Kafka's clients. It is stored as text, which the Kafka listener reads.
+- It affects only Kafka's clients, or depends on other settings. It is stored as text, which the
+  Kafka listener reads.
 - It tunes something that clients cannot observe, such as Kafka's segment files or thread pools. It
   is validated and stored as text under `Definition.text_key`, and has no effect.
 - It enables a feature that StreamBus lacks. Only its default is accepted.
@@ -58,7 +59,7 @@ class Definition:
         values: Kafka's value → the native value, where they differ.
         synonym: The broker setting that holds the default, if there is one.
         missing: The missing feature that any value but the default would need.
-        effect: What the setting does, if it affects only Kafka's clients.
+        effect: What the setting does, if the Kafka listener reads its text.
     """
 
     name: str
@@ -170,8 +171,10 @@ TOPIC_DEFINITIONS = _table(
     _D("follower.replication.throttled.replicas", _LIST, "", native="follower_throttled_replicas"),
     _D("index.interval.bytes", _INT, "4096", 0, synonym="log.index.interval.bytes"),
     _D("leader.replication.throttled.replicas", _LIST, "", native="leader_throttled_replicas"),
-    _D("local.retention.bytes", _LONG, "-2", -2, synonym="log.local.retention.bytes"),
-    _D("local.retention.ms", _LONG, "-2", -2, synonym="log.local.retention.ms"),
+    _D("local.retention.bytes", _LONG, "-2", -2, synonym="log.local.retention.bytes",
+       effect="`local_retention_bytes`, while `remote.storage.enable` is true"),
+    _D("local.retention.ms", _LONG, "-2", -2, synonym="log.local.retention.ms",
+       effect="`local_retention_ms`, while `remote.storage.enable` is true"),
     _D("max.compaction.lag.ms", _LONG, _LONG_MAX, 1, native="max_compaction_lag_ms",
        values=_NO_LIMIT, synonym="log.cleaner.max.compaction.lag.ms"),
     _D("max.decompressed.message.bytes", _INT, str(_ARRAY_MAX), 1, _ARRAY_MAX,
@@ -195,9 +198,11 @@ TOPIC_DEFINITIONS = _table(
     _D("preallocate", _BOOLEAN, "false", synonym="log.preallocate"),
     _D("remote.copy.lag.bytes", _LONG, "-1", -1, synonym="log.remote.copy.lag.bytes"),
     _D("remote.copy.lag.ms", _LONG, "0", -1, synonym="log.remote.copy.lag.ms"),
-    _D("remote.log.copy.disable", _BOOLEAN, "false"),
-    _D("remote.log.delete.on.disable", _BOOLEAN, "false"),
-    _D("remote.storage.enable", _BOOLEAN, "false", missing="tiered storage"),
+    _D("remote.log.copy.disable", _BOOLEAN, "false", effect="suspends `local.retention.*`"),
+    _D("remote.log.delete.on.disable", _BOOLEAN, "false",
+       effect="`remote.storage.enable=false` then deletes the remote records"),
+    _D("remote.storage.enable", _BOOLEAN, "false",
+       effect="applies `local.retention.*`; needs `streambus tier start`"),
     _D("retention.bytes", _LONG, "-1", native="retention_bytes", synonym="log.retention.bytes"),
     _D("retention.ms", _LONG, "604800000", -1, native="retention_ms", synonym="log.retention.ms"),
     _D("segment.bytes", _INT, "1073741824", 1024**2, synonym="log.segment.bytes"),

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING
 
 from streambus_broker.errors import RefusedError
 from streambus_broker.http.api.gateway import RETRY_S
-from streambus_broker.http.api.problems import status_of
+from streambus_broker.http.api.problems import TEMPORARY_CODES, status_of
 from streambus_broker.http.api.reading import fetch_error, fetch_request, read_permission
 from streambus_broker.http.api.rendering import decoded_bytes_max, render_records, take
 from streambus_broker.http.refusals import problem_event
@@ -65,7 +65,10 @@ class EventStream:
         self._start_fetches(0)
         for fetch in self._fetches.values():
             for wanted, fetched in await fetch.task:
-                if fetched.error and not (error := fetch_error(wanted, fetched)).code.retriable:
+                if (
+                    fetched.error
+                    and (error := fetch_error(wanted, fetched)).code not in TEMPORARY_CODES
+                ):
                     raise error
 
     def close(self) -> None:
@@ -135,7 +138,9 @@ class EventStream:
             if fetched.error:
                 await self._report(wanted.partition, fetch_error(wanted, fetched), emit)
                 continue
-            self._report_at_s.pop(wanted.partition, None)
+            is_at_end = wanted.offset >= fetched.high_watermark
+            if fetched.batches or fetched.next_offset >= 0 or is_at_end:  # else it is downloading
+                self._report_at_s.pop(wanted.partition, None)
             lines = render_records(cursor, wanted, fetched, gateway.query["format"])
             events = (b"id: %b\ndata: %b\n\n" % (str(cursor).encode(), line) for line in lines)
             size_bytes = decoded_bytes_max(fetched.batches)
@@ -146,7 +151,7 @@ class EventStream:
 
     async def _report(self, partition: int, error: RefusedError, emit: Emit) -> None:
         """Raise a permanent error; report a temporary one once it has lasted for ``timeout_ms``."""
-        if not error.code.retriable:
+        if error.code not in TEMPORARY_CODES:
             raise error
         now_s, timeout_s = self._now_s(), self._gateway.query["timeout_ms"] / 1000
         if now_s >= self._report_at_s.setdefault(partition, now_s + timeout_s):

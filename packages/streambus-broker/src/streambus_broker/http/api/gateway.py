@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from streambus_broker.controller.quotas import HANDLER
 from streambus_broker.errors import RefusedError
+from streambus_broker.http.api.problems import TEMPORARY_CODES
 from streambus_broker.http.api.rendering import rendering_bytes
 from streambus_broker.http.local_connection import LocalConnection
 from streambus_broker.http.memory import memory_of, no_memory_error
@@ -42,7 +43,7 @@ RETRY_S = 0.1
 _RESPONSE_TIMEOUT_S = 5.0
 """How long another broker may take to respond, beyond the wait that the request allows."""
 _INLINE_BYTES_MAX = 4096
-_LEADER_CHANGES = frozenset(code for code in ErrorCode if code.retriable) - {ErrorCode.TOO_BUSY}
+_LEADER_CHANGES = TEMPORARY_CODES - {ErrorCode.TOO_BUSY}
 _ResultT = TypeVar("_ResultT")
 _ResponseT = TypeVar("_ResponseT", bound=tuple[Any, ...])
 

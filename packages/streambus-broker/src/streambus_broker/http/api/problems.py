@@ -19,6 +19,10 @@ _STATUSES = {
     ErrorCode.INTERNAL: 500,
     ErrorCode.CORRUPT_BATCH: 500,
 }
+TEMPORARY_CODES = frozenset(code for code in ErrorCode if code.retriable) - {
+    ErrorCode.CORRUPT_BATCH
+}
+"""The errors that a retry can resolve. A stored batch stays corrupt."""
 
 
 class InvalidRequestError(RefusedError):

@@ -36,6 +36,8 @@ if TYPE_CHECKING:
 
 _FETCH_BYTES = 128 * 1024
 _PAGE_BYTES = 1024 * 1024
+_PAGE_ENDS = (ErrorCode.TOO_BUSY, ErrorCode.STORAGE_FAILED, ErrorCode.CORRUPT_BATCH)
+"""A small quota, a slow store or damage shortens a page, so that its first records arrive."""
 
 
 def read_permission(topic: str) -> FetchRequest:
@@ -113,8 +115,8 @@ async def read_page(gateway: Gateway) -> bytes:
         try:
             wanted, fetched = await gateway.retry(partial(_fetch, gateway, cursor, partition))
         except RefusedError as error:
-            if records and error.code is ErrorCode.TOO_BUSY:
-                break  # otherwise a reader with a small quota would never get a page
+            if records and error.code in _PAGE_ENDS:
+                break
             raise
         lines = render_records(cursor, wanted, fetched, query["format"], stops[partition])
         work = partial(take, lines, room_bytes, query["limit"] - len(records))

@@ -17,6 +17,7 @@ from streambus_broker.errors import RefusedError
 from streambus_broker.http.console.access_page import access_page
 from streambus_broker.http.console.audit_page import audit_page
 from streambus_broker.http.console.broker_page import broker_page
+from streambus_broker.http.console.connectors_page import connectors_page
 from streambus_broker.http.console.context import Console
 from streambus_broker.http.console.downloads import Download
 from streambus_broker.http.console.export import IncompleteExportError, export_records
@@ -66,6 +67,7 @@ _FRAGMENTS = {
     "overview": ("lists",),
     "topic": ("record", "readers"),
     "group": ("progress",),
+    "connectors": ("tasks",),
 }
 """The parts of a page that ``only=`` can refresh separately."""
 _PAGES: dict[str, View] = {
@@ -76,6 +78,7 @@ _PAGES: dict[str, View] = {
     "schema": schema_page,
     "group": group_page,
     "jobs": jobs_page,
+    "connectors": connectors_page,
     "broker": broker_page,
     "access": access_page,
     "audit": audit_page,
@@ -109,7 +112,7 @@ class _Endpoints:
             part = page.param("only")
             chosen = part if part in _FRAGMENTS.get(template, ()) else template
             kind = "search" if chosen == "topic" and page.param("q") else chosen
-            reads_records = template in ("topic", "group", "jobs")
+            reads_records = template in ("topic", "group", "jobs", "connectors")
             slot = self._console.read_slot(kind, request) if reads_records else nullcontext()
             async with slot, page.reader:
                 try:

@@ -180,6 +180,8 @@ class PartitionReader:
             log = self.local_log(topic.name, number)
             if log is not None:
                 newest_ms = log.max_timestamp_ms
+                if log.remote is not None:  # a rebuilt replica has not seen those records
+                    newest_ms = max(newest_ms, log.remote.max_timestamp_ms)
                 found[number] = PartitionRange(
                     number,
                     leader,

@@ -47,6 +47,7 @@ def count_in_log(log: PartitionLog, start: int, stop: int) -> RecordCount:
         log.markers.first_unknown(start, stop) is None
         and log.compaction == NO_COMPACTION
         and not log.transactions.needs_filtering
+        and not (markers and log.remote)  # remote transactions may have aborted
         and not (log.settings.importing or log.settings.imported_from)  # imports keep their gaps
     )
     return RecordCount(max(0, stop - start - markers), markers, is_exact)

@@ -43,6 +43,7 @@ from streambus_broker.http.metrics.host import merge_pages, process_metrics
 from streambus_broker.http.metrics.links import link_metrics
 from streambus_broker.http.metrics.queues import queue_metrics
 from streambus_broker.http.metrics.security import security_metrics
+from streambus_broker.http.metrics.tiering import tier_metrics
 from streambus_broker.http.metrics.transactions import transaction_metrics
 from streambus_broker.network.calls import TimeSlice
 from streambus_broker.telemetry.health import ProcessState
@@ -82,6 +83,7 @@ class _SummaryCollector:
         yield from _broker(self._broker)
         yield from transaction_metrics(self._broker)
         yield from backup_metrics(self._broker)
+        yield from tier_metrics(self._broker)
         yield from link_metrics(self._broker)
         yield from cluster_metrics(self._broker)
         yield from security_metrics(self._broker)
@@ -100,17 +102,19 @@ class _PartitionCollector:
         labels = ["topic", "partition"]
         gauges = {
             "log_start_offset": "First offset that is kept.",
+            "local_start_offset": "First offset on this broker's disk.",
             "next_offset": "Offset that the next record will have.",
             "high_watermark": "First offset that consumers may not see yet.",
             "stable_offset": "The end offset for readers of committed records.",
-            "size_bytes": "Bytes of batches that are kept.",
+            "size_bytes": "Bytes of batches on this broker's disk.",
             "leader_epoch": "Epoch of the leader.",
         }
         for name, text in gauges.items():
             family = GaugeMetricFamily(f"streambus_partition_{name}", text, labels=labels)
+            attribute = "earliest_offset" if name == "log_start_offset" else name
             for (topic, partition), log in dict(self._broker.node.logs).items():
                 yield None
-                family.add_metric([topic, str(partition)], getattr(log, name))
+                family.add_metric([topic, str(partition)], getattr(log, attribute))
             yield family
         yield from partition_metrics(self._broker)
         yield from self._broker.more_metrics(detail=True)
@@ -159,7 +163,7 @@ class _KafkaExporterCollector:
                 log = node.logs.get((topic.name, number))
                 if leads and log is not None:
                     families["current_offset"].add_metric(key, log.high_watermark)
-                    families["oldest_offset"].add_metric(key, log.log_start_offset)
+                    families["oldest_offset"].add_metric(key, log.earliest_offset)
                 in_sync, replicas = len(record.in_sync), len(record.replicas)
                 families["in_sync_replica"].add_metric(key, in_sync)
                 families["leader"].add_metric(key, record.leader)
@@ -392,6 +396,7 @@ def _storage(broker: BrokerView) -> Iterator[Metric]:
 _TREE_GAUGES = {
     "tables": "Table files.",
     "table_bytes": "Size of the table files.",
+    "reclaimable_bytes": "Estimated size of the deleted records in the table files.",
     "memtable_bytes": "Memory of the active memtable.",
     "frozen_memtables": "Memtables that wait for their flush.",
     "log_segments": "Live segments of the write-ahead log.",

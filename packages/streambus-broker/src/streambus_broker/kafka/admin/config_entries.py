@@ -25,6 +25,7 @@ from streambus_broker.controller.topic_defaults import BUILT_IN
 from streambus_broker.coordinators.txn.state import KEEP_NAME_MS
 from streambus_broker.kafka.group import classic
 from streambus_broker.kafka.settings import CHANGEABLE, MIN_IN_SYNC, TOPIC, StoredSetting
+from streambus_broker.kafka.tier_settings import with_tier_texts
 from streambus_protocol import COORDINATION_PARTITIONS, COORDINATION_TOPIC, NamedTuple
 from streambus_protocol.kafka.messages.describe_configs import DescribeConfigsSynonym as Synonym
 from streambus_protocol.kafka.settings import TOPIC_DEFINITIONS, ConfigType, Definition
@@ -100,7 +101,6 @@ _CONSTANTS: dict[str, tuple[ConfigType, int | str | None]] = {
     "log.cleaner.enable": (_BOOLEAN, True),
     "log.retention.minutes": (_INT, None),
     "offsets.topic.num.partitions": (_INT, COORDINATION_PARTITIONS),
-    "remote.log.storage.system.enable": (_BOOLEAN, False),
     "transaction.max.timeout.ms": (_INT, DAY_MS),
     "transaction.state.log.num.partitions": (_INT, COORDINATION_PARTITIONS),
     "transactional.id.expiration.ms": (_INT, KEEP_NAME_MS),
@@ -133,6 +133,7 @@ class ConfigEntries:
 
     def of_topic(self, overrides: Values, replication_factor: int) -> Iterator[Entry]:
         """The settings of a topic with these values of its own."""
+        overrides = with_tier_texts(overrides)
         for name, setting in CHANGEABLE[TOPIC].items():
             text, unset = setting.read(overrides), self._unset.get(name)
             if name == MIN_IN_SYNC:  # Kafka has no value for "a majority"
@@ -181,6 +182,8 @@ class ConfigEntries:
                 yield _read_only(f"group.{group_type}.{bound}.{rest}", kind, number)
         for name, (kind, constant) in _CONSTANTS.items():
             yield _read_only(name, kind, constant)
+        has_store = self._node.state.tier is not None
+        yield _read_only("remote.log.storage.system.enable", _BOOLEAN, has_store)
         for name, (kind, key) in _FLAGS.items():
             value, (_, default, _) = getattr(self._node.config, key), settings_of(BrokerConfig)[key]
             source = Source.DEFAULT if value == default else Source.STATIC

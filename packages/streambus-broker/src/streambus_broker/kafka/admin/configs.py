@@ -23,6 +23,7 @@ from streambus_broker.kafka.settings import (
     apply_operation,
     to_native,
 )
+from streambus_broker.kafka.tier_settings import tier_changes
 from streambus_broker.kafka.translation import Translation, kafka_code
 from streambus_broker.network.calls import TimeSlice
 from streambus_broker.requests.authorizer import Operation
@@ -242,6 +243,8 @@ class IncrementalAlterConfigsTranslation(DirectHandler):
         configs = self._new_values(scope, stored, resource.configs)
         changes = to_native(scope, stored, configs, state.cluster.level)
         if scope == TOPIC:
+            defaults = self.node.settings.scoped_defaults
+            changes |= tier_changes(stored, changes, defaults, has_store=state.tier is not None)
             topics = (TopicAlteration(name, -1, changes),)
             return ApiKey.ALTER_TOPICS, self.native._replace(topics=topics)
         is_dry_run = self.request.validate_only

@@ -12,6 +12,7 @@ from streambus_broker.errors import RefusedError
 from streambus_broker.kafka.admin.config_entries import RESOURCES_PER_STEP, ConfigEntries
 from streambus_broker.kafka.large_responses import SlicedTranslation
 from streambus_broker.kafka.settings import TOPIC, to_native
+from streambus_broker.kafka.tier_settings import tier_changes
 from streambus_broker.kafka.topic_ids import NO_ID, names_by_id
 from streambus_broker.kafka.translation import kafka_code
 from streambus_broker.requests.authorizer import Operation
@@ -121,6 +122,8 @@ class CreateTopicsTranslation(_TopicChanges):
         if None in configs.values():
             raise RefusedError(ErrorCode.INVALID_CONFIG, "a setting of a new topic cannot be null")
         changes = to_native(TOPIC, {}, configs, node.state.cluster.level)
+        has_store = node.state.tier is not None
+        changes |= tier_changes({}, changes, node.settings.scoped_defaults, has_store=has_store)
         given = {name: value for name, value in changes.items() if value is not None}
         count, factor, ordered = (
             item.num_partitions,

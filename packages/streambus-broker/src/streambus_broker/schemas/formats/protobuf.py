@@ -10,6 +10,7 @@ from __future__ import annotations
 import base64
 import binascii
 import contextlib
+import json
 import os
 import re
 from dataclasses import dataclass, replace
@@ -325,7 +326,7 @@ def differences(reader: ProtobufSchema, writer: ProtobufSchema) -> list[str]:
     return find_incompatibilities((reader.file, *reader.others), (writer.file, *writer.others))
 
 
-def decode(parsed: ProtobufSchema, data: bytes) -> str:
+def decode(parsed: ProtobufSchema, data: bytes, *, nulls: bool = False) -> str:
     """Decode a payload to JSON; it starts with the index of its message type in the schema."""
     position, indexes = _read_message_indexes(data)
     kind: Descriptor
@@ -340,15 +341,15 @@ def decode(parsed: ProtobufSchema, data: bytes) -> str:
         message.ParseFromString(data[position:])
     except (IndexError, DecodeError) as error:
         raise ValueError(f"the message does not match the schema: {error}") from error
-    text: str = json_format.MessageToJson(
+    value = json_format.MessageToDict(
         message,
-        indent=None,
         descriptor_pool=pool,  # has the messages that an `Any` may hold
-        ensure_ascii=False,
         preserving_proto_field_name=True,
         always_print_fields_with_no_presence=True,  # 0 and false are values, too
     )
-    return text
+    if nulls and isinstance(value, dict):
+        value = dict.fromkeys(each.name for each in kind.fields) | value
+    return json.dumps(value, ensure_ascii=False)
 
 
 def encode(parsed: ProtobufSchema, text: str, message: str) -> bytes:

@@ -7,7 +7,7 @@ from typing import Annotated
 
 import typer
 
-from streambus_client import Admin, TopicPartition
+from streambus_client import Admin, TopicDescription, TopicPartition
 from streambus_client._cli._admin import open_admin
 from streambus_client._cli._copy_progress import copies_as_json, copy_rows
 from streambus_client._cli._options import (
@@ -23,7 +23,13 @@ from streambus_client._cli._options import (
     parse_settings,
     parse_time_option,
 )
-from streambus_client._cli._output import format_setting, to_json_value, write_object, write_rows
+from streambus_client._cli._output import (
+    format_setting,
+    format_size,
+    to_json_value,
+    write_object,
+    write_rows,
+)
 from streambus_client._cli._runner import ExitCode, exit_code_for, print_message
 from streambus_client._cli._topics import resolve
 from streambus_client.errors import (
@@ -127,6 +133,7 @@ def describe(
         }  # fmt: skip
         incomplete = moving or any(len(one.in_sync) < len(one.replicas) for one in topic.partitions)
         found = admin.copy_progress().copies if incomplete else ()
+        sizes = _tier_sizes(admin, topic)
     copies = [each for each in found if each.partition.topic == name]
     if any(one.latest < 0 for one in topic.partitions):
         print_message("an offset of -1 is unknown at present; `streambus cluster health` says why")
@@ -143,6 +150,11 @@ def describe(
         for one in topic.partitions
     ]
     for row, one in zip(partitions, topic.partitions, strict=True):
+        for tier, size_bytes in sizes.get(one.partition, {}).items():
+            if output is Output.table:
+                row[tier] = None if size_bytes < 0 else format_size(size_bytes)
+            else:
+                row[f"{tier}_bytes"] = size_bytes
         if moving or output is not Output.table:
             move = moving.get(one.partition)
             row["adding"] = [] if move is None else list(move.adding)
@@ -467,3 +479,15 @@ def offsets(
             row["at_time"] = one.at_time
         rows.append(row)
     write_rows(rows, output)
+
+
+def _tier_sizes(admin: Admin, topic: TopicDescription) -> dict[int, dict[str, int]]:
+    """The bytes in each tier by partition; empty without local retention, or if unavailable."""
+    if any(topic.config.get(f"local_retention_{unit}", "-1") != "-1" for unit in ("ms", "bytes")):
+        with suppress(ClientError):  # needs the controller, and the grant `operate`
+            return {
+                each.partition: {"local": each.local_bytes, "remote": each.remote_bytes}
+                for each in admin.describe_tiering().partitions
+                if each.topic == topic.name
+            }
+    return {}

@@ -9,10 +9,11 @@ import os
 import posixpath
 import re
 from functools import partial
+from itertools import accumulate
 from typing import TYPE_CHECKING, TypeVar
 
-from streambus_broker.backup.format import OWNER
-from streambus_broker.backup.transfers import Transfer
+from streambus_broker.objects.sealing import LOGS, OWNER
+from streambus_broker.objects.transfers import Transfer
 from streambus_storage import RealFileSystem
 
 if TYPE_CHECKING:
@@ -61,6 +62,16 @@ class FolderStore:
                     transfer.report_progress()
                     chunks.append(chunk)
             return b"".join(chunks)
+
+        return await self._request(name, get)
+
+    async def read_range(self, name: str, start: int, size_bytes: int) -> bytes | memoryview:
+        """See `ObjectStore`."""
+
+        def get(_: Transfer) -> bytes:
+            with open(_path_of(self._folder, name), "rb") as file:
+                file.seek(start)
+                return file.read(size_bytes)
 
         return await self._request(name, get)
 
@@ -116,7 +127,7 @@ def _path_of(folder: str, name: str) -> str:
 
 
 def _files_below(folder: str, prefix: str) -> Iterator[str]:
-    """List the objects below a prefix, without unfinished files; a missing prefix has none."""
+    """List the objects below a prefix, which may be missing; unfinished files only in `LOGS`."""
     try:
         entries = os.scandir(os.path.join(folder, prefix))
     except (FileNotFoundError, NotADirectoryError):
@@ -126,7 +137,7 @@ def _files_below(folder: str, prefix: str) -> Iterator[str]:
             name = posixpath.join(prefix, entry.name)
             if entry.is_dir():
                 yield from _files_below(folder, name)
-            elif entry.is_file() and not _TEMP_SUFFIX.search(name):
+            elif entry.is_file() and (name.startswith(f"{LOGS}/") or not _TEMP_SUFFIX.search(name)):
                 yield name
 
 
@@ -151,8 +162,9 @@ def _create_file(folder: str, name: str, data: bytes | memoryview) -> None:
     """
     path = _path_of(folder, name)
     temp_path = f"{path}#{int.from_bytes(os.urandom(8))}"  # see _TEMP_SUFFIX
-    with contextlib.suppress(FileExistsError):
-        os.mkdir(os.path.dirname(path))
+    for parent in accumulate(name.split("/")[:-1], os.path.join):
+        with contextlib.suppress(FileExistsError):
+            os.mkdir(os.path.join(folder, parent))
     try:
         with contextlib.closing(RealFileSystem().create(temp_path)) as file:
             file.append(data)

@@ -110,7 +110,7 @@ def _start_thread(work: Callable[[], _ResultT]) -> asyncio.Future[_ResultT]:
     result: Future[_ResultT] = Future()
     result.set_running_or_notify_cancel()
 
-    def run() -> None:
+    def run(result: Future[_ResultT]) -> None:
         try:
             result.set_result(work())
         except Exception as error:  # noqa: BLE001 - the caller gets it
@@ -119,9 +119,10 @@ def _start_thread(work: Callable[[], _ResultT]) -> asyncio.Future[_ResultT]:
             result.set_exception(OSError(f"the store's client failed: {panic}"))
         finally:
             _threads.release()
+            del result  # see `Transfer.run`
 
     try:
-        threading.Thread(target=run, name="streambus-backup", daemon=True).start()
+        threading.Thread(target=run, args=[result], name="streambus-backup", daemon=True).start()
     except RuntimeError as exc:
         _threads.release()
         raise OSError(str(exc)) from exc

@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
+from copy import copy
 from functools import partial
 from random import SystemRandom
 from typing import TYPE_CHECKING, Any, TypeVar
@@ -18,15 +19,15 @@ import obstore
 from obstore.exceptions import AlreadyExistsError, BaseError, GenericError
 from obstore.store import from_url
 
-from streambus_broker.backup.bucket_credentials import credential_options
-from streambus_broker.backup.bucket_errors import parse_failure
-from streambus_broker.backup.format import OWNER
-from streambus_broker.backup.transfers import Transfer
+from streambus_broker.objects.bucket_credentials import credential_options
+from streambus_broker.objects.bucket_errors import parse_failure
+from streambus_broker.objects.sealing import OWNER
+from streambus_broker.objects.transfers import Transfer
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-    from streambus_broker.backup.bucket_errors import Failure
+    from streambus_broker.objects.bucket_errors import Failure
 
 _ResultT = TypeVar("_ResultT")
 
@@ -37,6 +38,8 @@ _ATTEMPT_TIMEOUT_SHARE = 2 / 3
 """A silent connection is replaced after this part of the timeout."""
 _BACKOFF_S_MIN, _BACKOFF_S_MAX = 0.1, 5.0
 _CONNECTION_RETRIES_MAX = 6
+_RANGE_NOT_SATISFIABLE = 416
+_PROGRESS_BYTES = 128 * 1024
 
 
 class BucketStore:
@@ -73,19 +76,18 @@ class BucketStore:
 
     async def create(self, name: str, data: bytes | memoryview) -> None:
         """See `ObjectStore`."""
+        await self._request("write", name, lambda _: self._put(name, data), len(data))
 
-        def put(transfer: Transfer) -> None:
-            has_checksum = self._adds_checksum
-            try:
-                obstore.put(self._client, name, data, mode="create", use_multipart=False)
-            except BaseError as error:
-                if not (has_checksum and parse_failure(str(error)).rejects_checksums):
-                    raise
-                self._adds_checksum = False
-                self._client = self._create_client()
-                put(transfer)
-
-        await self._request("write", name, put, len(data))
+    def _put(self, name: str, data: bytes | memoryview) -> None:
+        has_checksum = self._adds_checksum
+        try:
+            obstore.put(self._client, name, data, mode="create", use_multipart=False)
+        except BaseError as error:
+            if not (has_checksum and parse_failure(str(error)).rejects_checksums):
+                raise
+            self._adds_checksum = False
+            self._client = self._create_client()
+            self._put(name, data)
 
     async def read(self, name: str) -> bytes | memoryview:
         """See `ObjectStore`. A retry resumes the download, since objects are immutable."""
@@ -103,6 +105,25 @@ class BucketStore:
             return memoryview(data).toreadonly()
 
         return await self._request("read", name, get, position=lambda: len(received))
+
+    async def read_range(self, name: str, start: int, size_bytes: int) -> bytes | memoryview:
+        """See `ObjectStore`."""
+
+        def get(transfer: Transfer) -> bytes:
+            options: Any = {"range": (start, start + size_bytes)}
+            try:
+                response = obstore.get(self._client, name, options=options)
+            except BaseError as error:
+                if parse_failure(str(error)).status == _RANGE_NOT_SATISFIABLE:
+                    return b""
+                raise
+            chunks = []
+            for chunk in response.stream(min_chunk_size=_PROGRESS_BYTES):
+                transfer.report_progress()
+                chunks.append(memoryview(chunk))
+            return b"".join(chunks)
+
+        return await self._request("read", name, get)
 
     async def names(self, folder: str, after: str = "", limit: int | None = None) -> list[str]:
         """See `ObjectStore`. A retry resumes after the last name."""
@@ -170,14 +191,14 @@ class BucketStore:
                     failure.status or failure.code
                 )
                 if failure.is_forbidden or not (is_busy or is_disconnected):
-                    raise error from None  # obstore's message may contain credentials
+                    raise copy(error) from None  # obstore's message may contain credentials
             if position() > reached:
                 deadline_s, reached, retries = transfer.progress_s + timeout_s, position(), 0
             backoff_s = min(_BACKOFF_S_MAX, timeout_s / 10, _BACKOFF_S_MIN * 2 ** min(retries, 16))
             retries += 1
             is_unreachable = not is_busy and retries > _CONNECTION_RETRIES_MAX
             if is_unreachable or loop.time() + backoff_s >= deadline_s:
-                raise error
+                raise copy(error)  # raising a local would form a cycle that holds the data
             await asyncio.sleep(SystemRandom().uniform(backoff_s / 2, backoff_s))
 
     def _convert_error(self, action: str, name: str, error: Exception, failure: Failure) -> OSError:

@@ -1,4 +1,4 @@
-"""Validates backup URLs, and opens the folder or bucket that they name."""
+"""Validates store URLs, and opens the folder or bucket that they name."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def check_url(url: str) -> str:
     scheme, _, location = url.partition("://")
     if os.path.isabs(url):
         scheme, location = "file", url
-    if scheme == "file" and os.path.isabs(location):
+    if scheme == "file" and os.path.isabs(location) and "\0" not in location:
         return "file://" + (posixpath.normpath(location))
     if scheme in _SCHEMES and _CREDENTIALS.search(location):  # the URL is stored, logged and shown
         remedy = f"leave them out, and set {_SCHEMES[scheme]} in the environment of every broker"
@@ -48,9 +48,9 @@ def check_url(url: str) -> str:
         if scheme in _SCHEMES and urlsplit(url).netloc:
             return url.rstrip("/")
     raise BackupError(
-        url,
-        "is not a valid backup URL",
-        "use the absolute path of a folder that all brokers share (/mnt/backup/prod),"
+        "***" if _CREDENTIALS.search(location or url) else url,
+        "is not a valid store URL",
+        "use the absolute path of a folder that all brokers share (/mnt/shared/prod),"
         " s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX",
     )
 
@@ -73,6 +73,20 @@ def check_unambiguous(url: str) -> None:
         raise BackupError(repr(url), "has a part that the store would ignore", remedy)
 
 
+def check_separate(url: str, other_url: str, other_name: str) -> None:
+    """Refuse nested locations: deleting or expiring the outer one would destroy the inner one.
+
+    Raises:
+        BackupError: One location is or contains the other.
+    """
+    outer, inner = sorted(
+        os.path.join(os.path.realpath(each[7:]) if each.startswith("file://") else each, "")
+        for each in map(check_url, (url, other_url))
+    )
+    if inner.startswith(outer):
+        raise BackupError(url, f"overlaps {other_name}", "choose a separate folder or prefix")
+
+
 def open_store(url: str, timeout_s: float = TIMEOUT_S) -> ObjectStore:
     """Open the folder or bucket at a URL, without sending a request.
 
@@ -86,11 +100,11 @@ def open_store(url: str, timeout_s: float = TIMEOUT_S) -> ObjectStore:
     if scheme == "file":
         if not os.path.isdir(url.removeprefix("file://")):
             raise BackupError(url, "is not a folder", "create it, and share it among all brokers")
-        from streambus_broker.backup.folder import FolderStore  # most brokers have no backup
+        from streambus_broker.objects.folder import FolderStore  # most brokers have no backup
 
         return FolderStore(url, timeout_s)
     try:
-        from streambus_broker.backup.bucket import BucketStore  # loads obstore
+        from streambus_broker.objects.bucket import BucketStore  # loads obstore
     except ImportError:
         raise BackupError(url, "needs a library that is not installed", _INSTALL_HINT) from None
     try:

@@ -1,0 +1,162 @@
+"""``streambus tier``: keep old records in a folder or an object store."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from collections import defaultdict
+from dataclasses import asdict
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from streambus_broker.commands.backup import (
+    EXIT_CHECK_FAILED,
+    EXIT_FAILED,
+    STORE_TIMEOUT_S,
+    expand_url,
+    open_admin,
+)
+from streambus_broker.commands.certificates import SERVERS, Brokers, TimeoutS
+from streambus_broker.commands.confirmation import confirm
+from streambus_broker.commands.output import Output, OutputOption, write_json
+from streambus_broker.errors import BrokerError
+from streambus_broker.objects.key_file import load_key
+from streambus_broker.objects.sealing import OWNER, DamagedObjectError, decode_object
+from streambus_broker.objects.store import open_store
+from streambus_broker.remote.repository import TierRepository
+from streambus_broker.remote.verify import Verifier
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from streambus_client import TieringStatus
+
+_REBUILD_TIMEOUT_S = 3600.0  # a start checks every partition, and may download segments
+
+app = typer.Typer(no_args_is_help=True, help="Keep old records in a folder or an object store.")
+
+
+@app.command()
+def start(
+    url: Annotated[
+        str,
+        typer.Argument(metavar="URL", help="A folder that all brokers share, or a bucket's URL."),
+    ],
+    take_over: Annotated[
+        bool, typer.Option("--take-over", help="Confirm that no copy of this cluster uses it.")
+    ] = False,
+    brokers: Brokers = SERVERS,
+    timeout_s: TimeoutS = _REBUILD_TIMEOUT_S,
+) -> None:
+    """Set the store for topics with local retention.
+
+    The brokers use the credentials in their own environment. Run the command again to resume after
+    a recovery, or to rebuild a lost manifest.
+    """
+    with open_admin(brokers, min(timeout_s, STORE_TIMEOUT_S)) as admin:
+        admin.list_topics()  # an unreachable cluster fails sooner
+    with open_admin(brokers, timeout_s) as admin:
+        found = admin.start_tiering(expand_url(url), take_over=take_over)
+    typer.echo(f"topics with local_retention_ms or local_retention_bytes now use {found.url}")
+    _exit_on(found.problems, 0)
+
+
+@app.command()
+def stop(brokers: Brokers = SERVERS, timeout_s: TimeoutS = STORE_TIMEOUT_S) -> None:
+    """Stop using the store; refused while some records are only there."""
+    with open_admin(brokers, timeout_s) as admin:
+        admin.stop_tiering()
+    typer.echo("tiered storage stopped")
+
+
+@app.command()
+def discard(
+    topic: Annotated[str, typer.Argument(metavar="TOPIC", help="The tiered topic.")],
+    partition: Annotated[int, typer.Option("--partition", "-p", min=0, help="Its partition.")],
+    before: Annotated[int, typer.Option(metavar="OFFSET", min=0, help="First offset to keep.")],
+    yes: Annotated[bool, typer.Option("--yes", "-y", help="Skip the confirmation.")] = False,
+    brokers: Brokers = SERVERS,
+    timeout_s: TimeoutS = STORE_TIMEOUT_S,
+) -> None:
+    """Give up a partition's remote records before an offset, as after the loss of a segment."""
+    confirm(f"Delete all remote records of {topic}[{partition}] before offset {before}?", yes=yes)
+    with open_admin(brokers, timeout_s) as admin:
+        admin.discard_remote_records(topic, partition, before=before)
+    typer.echo(f"{topic}[{partition}] has no remote records before offset {before}")
+
+
+@app.command()
+def status(
+    output: OutputOption = Output.table,
+    brokers: Brokers = SERVERS,
+    timeout_s: TimeoutS = STORE_TIMEOUT_S,
+) -> None:
+    """Show the sizes of the tiered topics; exits with 8 if there is a problem."""
+    found = _describe(brokers, timeout_s)
+    if output is Output.table:
+        sizes = defaultdict(list)
+        for each in found.partitions:
+            sizes[each.topic].append((each.remote_bytes, each.local_bytes, each.backlog_bytes))
+        typer.echo(f"store        {found.url}\nreclaimable  {_total([found.reclaimable_bytes])}\n")
+        row = "{:30} {:>15} {:>15} {:>15}".format
+        typer.echo(row("TOPIC", "REMOTE", "LOCAL", "BACKLOG"))
+        for topic, rows in sizes.items():
+            typer.echo(row(topic or "(hidden)", *map(_total, zip(*rows, strict=True))))
+    else:
+        write_json(asdict(found) | {"partitions": [e._asdict() for e in found.partitions]}, output)
+    _exit_on(found.problems, EXIT_CHECK_FAILED)
+
+
+@app.command()
+def verify(
+    sample: Annotated[
+        float, typer.Option(metavar="PERCENT", min=0, max=100, help="Share of records to read.")
+    ] = 100.0,
+    key: Annotated[str, typer.Option(metavar="FILE", help="The brokers' tier_key.")] = "",
+    brokers: Brokers = SERVERS,
+    timeout_s: TimeoutS = STORE_TIMEOUT_S,
+) -> None:
+    """Read the store from this machine; exits with 8 if something is damaged or missing."""
+    found, chance = _describe(brokers, timeout_s), random.SystemRandom()
+
+    async def check() -> None:
+        repository = TierRepository(open_store(found.url, timeout_s=timeout_s), load_key(key))
+        # A wrong key, or a folder that is not mounted, must not be reported as lost records.
+        decode_object(OWNER, await repository.store.read(OWNER), repository.key)
+        verifier = Verifier(repository, lambda: chance.random() < sample / 100)
+        problems = [
+            f"{each.topic or '(hidden)'}-{each.partition}: {problem}"
+            for each in found.partitions
+            if each.manifest
+            for problem in await verifier.check(each)
+        ]
+        _exit_on(problems, EXIT_CHECK_FAILED)
+        read = _total([verifier.read_bytes])
+        typer.echo(f"{verifier.segment_count} segments, {read} read: all intact")
+
+    try:
+        asyncio.run(check())
+    except DamagedObjectError:
+        _exit_on([f"--key must name the brokers' tier_key, or {OWNER!r} is damaged"], EXIT_FAILED)
+    except (BrokerError, OSError) as error:
+        _exit_on([f"this machine cannot read {found.url}: {error}"], EXIT_FAILED)
+
+
+def _describe(brokers: str, timeout_s: float) -> TieringStatus:
+    with open_admin(brokers, timeout_s) as admin:
+        found = admin.describe_tiering()
+    if not found.url:
+        _exit_on(["this cluster has no store; `streambus tier start URL` sets one"], EXIT_FAILED)
+    return found
+
+
+def _total(sizes_bytes: Sequence[int]) -> str:
+    return "unknown" if -1 in sizes_bytes else f"{sum(sizes_bytes) / 1024**2:,.1f} MiB"
+
+
+def _exit_on(problems: Sequence[str], code: int) -> None:
+    for problem in problems:
+        typer.echo(f"streambus tier: {problem}", err=True)
+    if problems:
+        raise typer.Exit(code)

@@ -1,0 +1,1 @@
+"""Folders and buckets of immutable objects, for backups and tiered storage."""

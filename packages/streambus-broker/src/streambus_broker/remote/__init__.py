@@ -1,0 +1,1 @@
+"""Remote logs in an object store: their formats, and the reader that serves them."""

@@ -1,0 +1,136 @@
+"""Reads and writes the objects of remote logs, without a cache."""
+
+from __future__ import annotations
+
+import contextlib
+import zlib
+from typing import TYPE_CHECKING, Any
+
+import msgpack
+
+from streambus_broker.objects.key_file import load_key
+from streambus_broker.objects.sealing import OWNER, DamagedObjectError, ObjectBuilder, decode_object
+from streambus_broker.objects.store import open_store
+from streambus_broker.remote.manifest import FORMAT_VERSION, Extent, Manifest, clip, summarize
+from streambus_broker.remote.names import partition_folder
+from streambus_broker.remote.segment import FOOTER_BYTES, Chunk, SegmentBuilder, part_name
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Iterator
+
+    from streambus_broker.environment import Environment, ObjectStore
+
+
+class TierRepository:
+    """The remote logs in one folder or bucket.
+
+    Every request raises OSError if the store fails. A read raises FileNotFoundError for a missing
+    object, and DamagedObjectError for a corrupt one.
+
+    Attributes:
+        store: The folder or bucket.
+        key: The encryption key; None for no encryption.
+    """
+
+    def __init__(self, store: ObjectStore, key: bytes | None) -> None:
+        self.store = store
+        self.key = key
+
+    async def check_access(self) -> None:
+        """Raise OSError for a wrong key or an unmounted share, which must not look like damage."""
+        try:
+            decode_object(OWNER, await self.store.read(OWNER), self.key)
+        except DamagedObjectError:
+            raise OSError(f"it needs another tier_key, or {OWNER!r} is damaged") from None
+
+    async def names(self, partition_id: int) -> list[str]:
+        """List a partition's objects in order."""
+        return await self.store.names(partition_folder(partition_id))
+
+    async def write_segment(self, builder: SegmentBuilder) -> Extent:
+        """Finish and store a segment; return its entry for a manifest."""
+        segment, data = builder.finish()
+        await self._create(segment.name, data)
+        return segment
+
+    async def write_manifest(self, name: str, manifest: Manifest) -> None:
+        """Store a manifest."""
+        builder = ObjectBuilder(name, self.key)
+        builder.add(zlib.compress(msgpack.packb((FORMAT_VERSION, name, *manifest)), 1))
+        await self._create(name, builder.finish())
+
+    async def _create(self, name: str, data: memoryview) -> None:
+        with contextlib.suppress(FileExistsError):  # names are unique, so a retry met its own write
+            await self.store.create(name, data)
+
+    async def read_manifest(self, name: str) -> Manifest:
+        """Read a whole manifest; the caller clips it."""
+        body = decode_object(name, await self.store.read(name), self.key)
+        with _parsing(name):
+            epochs, *lists = _unpack(name, zlib.decompress(body))
+            return Manifest(epochs, *(tuple(Extent(*row) for row in rows) for rows in lists))
+
+    async def segments(self, manifest: Manifest) -> AsyncIterator[Extent]:
+        """Yield all segments of a clipped manifest in order, reading its older manifests."""
+        for older in manifest.older:
+            full = await self.read_manifest(older.name)
+            for segment in clip(full.segments, older.start_offset, older.end_offset):
+                yield segment
+        for segment in manifest.segments:
+            yield segment
+
+    async def read_index(self, segment: Extent) -> tuple[Extent, ...]:
+        """List the chunks within a segment's extent."""
+        chunks = _decode_index(segment.name, segment.position, await self._read_part(segment))
+        return clip(chunks, segment.start_offset, segment.end_offset)
+
+    async def read_chunk(self, chunk: Extent) -> Chunk:
+        """Read and verify a chunk."""
+        body = await self._read_part(chunk)
+        with _parsing(chunk.name):
+            table = _unpack(part_name(chunk.name, chunk.position), body[chunk.size_bytes :])
+            return Chunk(memoryview(body)[: chunk.size_bytes], table)
+
+    async def describe_segment(self, name: str) -> Extent:
+        """Rebuild a segment's entry for a manifest. Cost: the whole segment is downloaded."""
+        data = await self.store.read(name)
+        position = int.from_bytes(data[-FOOTER_BYTES:])
+        index = data[position:-FOOTER_BYTES]
+        body = decode_object(part_name(name, position), index, self.key)
+        chunks = _decode_index(name, position, body)
+        return summarize(name, chunks)._replace(position=position, stored_bytes=len(index))
+
+    async def _read_part(self, part: Extent) -> bytes | memoryview:
+        sealed = await self.store.read_range(part.name, part.position, part.stored_bytes)
+        return decode_object(part_name(part.name, part.position), sealed, self.key)
+
+
+def open_repository(url: str, key_file: str, environment: Environment) -> TierRepository:
+    """Open the store at a URL, without sending a request.
+
+    Raises:
+        BackupError: The URL or the key file cannot be used.
+    """
+    return TierRepository((environment.object_store or open_store)(url), load_key(key_file))
+
+
+def _decode_index(name: str, position: int, body: bytes | memoryview) -> list[Extent]:
+    with _parsing(name):
+        return [Extent(name, *row) for row in _unpack(part_name(name, position), body)]
+
+
+def _unpack(name: str, body: bytes | memoryview) -> list[Any]:
+    version, written_as, *fields = msgpack.unpackb(body, use_list=False)
+    if version != FORMAT_VERSION:
+        raise ValueError(f"format version {version} needs a later release")
+    if written_as != name:
+        raise ValueError("it was replaced by another object")
+    return list(fields)
+
+
+@contextlib.contextmanager
+def _parsing(name: str) -> Iterator[None]:
+    try:
+        yield
+    except (TypeError, ValueError, zlib.error, msgpack.UnpackException) as exc:
+        raise DamagedObjectError(name, f"cannot be read: {exc}") from exc

@@ -1,0 +1,1 @@
+"""The jobs of tiered storage: upload, retention, and deletion of objects."""

@@ -1,0 +1,241 @@
+"""Keeps other clusters, and copies of this cluster, from deleting objects in its store.
+
+Rules:
+    1. The object ``owner`` names the cluster. A copied data directory has the same cluster id.
+    2. Before it deletes anything, the controller creates the next numbered *claim*. It commits the
+       claim's random token first, so a copy lacks the tokens of all later claims.
+    3. A cluster that does not know the last claim's token suspends tiered storage.
+    4. Only a broker at a confirmed *location* (host and data directory) claims, uploads, or applies
+       local retention. `tier start` confirms one location, and a broker at a confirmed location
+       confirms the others. A copy has no such broker, even while the original is down.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import hashlib
+import json
+import os
+import re
+import socket
+from functools import cached_property
+from typing import TYPE_CHECKING, Any
+
+from streambus_broker.controller.commands import ClaimTier, NoteLocation
+from streambus_broker.controller.tiering import (
+    DIGEST_BYTES,
+    is_confirmed_at,
+    is_same_location,
+    owner_of,
+)
+from streambus_broker.errors import BackupError
+from streambus_broker.objects.sealing import OWNER, DamagedObjectError, ObjectBuilder, decode_object
+from streambus_broker.remote.manifest import FORMAT_VERSION
+from streambus_protocol import NamedTuple
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from streambus_broker.controller.records import TierRecord
+    from streambus_broker.remote.repository import TierRepository
+    from streambus_broker.tiering.context import TierContext
+
+CLAIM_SHIFT = 64
+"""Above this bit, the token in an object's name is the claim under which its upload began."""
+TAKE_OVER = (
+    "if no other copy of this cluster needs the store, run `streambus tier start URL --take-over`"
+)
+_BOOT_ID = "/proc/sys/kernel/random/boot_id"
+_CLAIMS = "claims"
+_CLAIM_NAME = re.compile(rf"{_CLAIMS}/[0-9]{{12}}")
+_CLAIMS_KEPT = 4
+_TOKEN_BYTES = 8
+
+
+class Mark(NamedTuple):
+    """The remote logs at some moment, from which `deletion` measures its delay.
+
+    Attributes:
+        time_ms: The moment.
+        claim: `TierRecord.claim` at that moment.
+        pointers: Manifest, start offset and end offset, by the partition id in decimal.
+    """
+
+    time_ms: int
+    claim: int
+    pointers: dict[str, Sequence[Any]]
+
+
+class Claim(NamedTuple):
+    """A claim in the store.
+
+    Attributes:
+        token: Its random id, in hexadecimal.
+        locations: The cluster's confirmed locations, in hexadecimal.
+        mark: The latest mark; None after `tier start`.
+    """
+
+    token: str
+    locations: list[str]
+    mark: Mark | None = None
+
+
+class Ownership:
+    """Reads and writes the owner and the claims. Every request may raise `STORE_ERRORS`."""
+
+    def __init__(self, context: TierContext) -> None:
+        self._context = context
+        self._node = context.node
+        self._checked: TierRepository | None = None
+
+    @cached_property
+    def location(self) -> bytes:
+        """Digests of this broker's host and data directory, which a copy does not share.
+
+        The first survives a reboot, and the second a new container on the same volume.
+        """
+        facts: list[object] = [self._node.advertised[0]]
+        if self._context.environment.file_system is None:
+            path = os.path.realpath(self._node.config.data_dir)
+            found = os.stat(path)
+            facts = [(socket.gethostname(), path, found.st_ino)]
+            with contextlib.suppress(OSError), open(_BOOT_ID, "rb") as file:
+                facts.append((file.read(), found.st_dev, found.st_ino))
+        digests = (hashlib.sha256(ascii(each).encode()).digest() for each in facts)
+        return b"".join(each[:DIGEST_BYTES] for each in digests)
+
+    def is_confirmed(self, tier: TierRecord | None) -> bool:
+        """Whether this broker is known to belong to the original cluster."""
+        return tier is not None and is_confirmed_at(tier, self._node.config.node_id, self.location)
+
+    async def note_location(self) -> None:
+        """Record this broker's location, or confirm those of other brokers; needs no store."""
+        node_id, tier = self._node.config.node_id, self._context.active_tier
+        if tier is None or (node_id, self.location, False) in tier.locations:
+            return
+        is_current = (node_id, self.location, True) in tier.locations
+        if not is_current or not all(each[2] for each in tier.locations):
+            with self._context.retried_later():
+                await self._context.quorum.propose(NoteLocation(node_id, self.location))
+
+    async def checked_repository(self, *, again: bool = False) -> TierRepository:
+        """Return the store, once this broker has seen that it has the right one, and its key."""
+        repository = self._context.repository()
+        if again or repository is not self._checked:
+            if not await self._has_owner(repository):
+                remedy = "mount it on every broker; if it is lost, run `streambus tier start URL`"
+                raise BackupError("the store", f"has no object {OWNER!r}", remedy)
+            self._checked = repository
+        return repository
+
+    @property
+    def _owner(self) -> dict[str, str]:
+        return {"tier_of": owner_of(self._node.state)}
+
+    async def _has_owner(self, repository: TierRepository) -> bool:
+        try:
+            owner = await _read(repository, OWNER)
+        except FileNotFoundError:
+            return False
+        except DamagedObjectError as exc:
+            problem = "holds other data, or needs another tier_key"
+            raise BackupError("the store", problem, "give every broker the same key") from exc
+        if owner != self._owner:
+            problem = "holds a backup, or the records of another cluster"
+            raise BackupError("the store", problem, "choose another folder or prefix")
+        return True
+
+    async def acquire(self, repository: TierRepository, *, take_over: bool) -> bytes:
+        """Check a store for `tier start`, and claim it if needed; return the last claim's token."""
+        is_new = not await self._has_owner(repository)
+        names, tier = await claim_names(repository), self._node.state.tier
+        if names and not take_over:
+            last = await read_claim(repository, names[-1])
+            token = bytes.fromhex(last.token)
+            if tier is not None and token in tier.tokens and self.is_confirmed(tier):
+                if not (tier.is_suspended or is_new):
+                    return token
+            elif not any(
+                is_same_location(self.location, bytes.fromhex(each)) for each in last.locations
+            ):
+                problem = "was last used from other hosts or data directories"
+                raise BackupError("the store", problem, TAKE_OVER)
+        token = self._node.random.randbytes(_TOKEN_BYTES)
+        try:
+            with contextlib.suppress(FileExistsError):
+                await _write(repository, OWNER, self._owner)
+                await _write(repository, OWNER, self._owner)
+                problem = "overwrites an object despite a create-only write"
+                raise BackupError("the store", problem, "use a store with conditional writes")
+            await self._has_owner(repository)  # another cluster may have been faster
+            await repository.store.delete([f"{_CLAIMS}/permission-check"])
+            await _write_claim(repository, names, Claim(token.hex(), [self.location.hex()]))
+        except (OSError, BackupError):
+            if is_new and not names:
+                with contextlib.suppress(OSError):
+                    await self._release(repository)
+            raise
+        return token
+
+    async def _release(self, repository: TierRepository) -> None:
+        if await self._has_owner(repository) and not await claim_names(repository):
+            await repository.store.delete([OWNER])
+
+    async def renew(
+        self, tier: TierRecord, names: list[str], last: Claim, mark_ms: int | None
+    ) -> Mark | None:
+        """Write the next claim, and return its mark.
+
+        Args:
+            tier: The metadata from before ``names`` was listed.
+            names: The claims in the store.
+            last: The last of them.
+            mark_ms: The time for a new mark, which fences the uploads that began before the last
+                mark; None keeps that mark.
+        """
+        repository, mark = self._context.repository(), last.mark
+        token = self._node.random.randbytes(_TOKEN_BYTES)
+        claim_min = mark.claim if mark and mark_ms is not None else 0
+        tokens = bytes.fromhex(last.token), token
+        await self._context.quorum.propose(ClaimTier(tier.claim, tokens, claim_min))
+        if mark_ms is not None:
+            logs = self._node.state.remote_logs
+            mark = Mark(mark_ms, tier.claim + 1, {str(each): logs[each][:3] for each in logs})
+        locations = [each.hex() for _, each, is_confirmed in tier.locations if is_confirmed]
+        await _write_claim(repository, names, Claim(token.hex(), locations, mark))
+        with contextlib.suppress(OSError):  # the next claim tries again
+            await repository.store.delete(names[:-_CLAIMS_KEPT])
+        return mark
+
+
+async def claim_names(repository: TierRepository) -> list[str]:
+    """List the claims in order."""
+    return list(filter(_CLAIM_NAME.fullmatch, await repository.store.names(_CLAIMS)))
+
+
+async def read_claim(repository: TierRepository, name: str) -> Claim:
+    """Read a claim."""
+    try:
+        found = await _read(repository, name)
+    except DamagedObjectError as exc:
+        raise BackupError(name, exc.problem, TAKE_OVER) from exc
+    return Claim(found["token"], found["locations"], found["mark"] and Mark(*found["mark"]))
+
+
+async def _write_claim(repository: TierRepository, names: list[str], claim: Claim) -> None:
+    number = int(names[-1].partition("/")[2]) + 1 if names else 0
+    await _write(repository, f"{_CLAIMS}/{number:012}", claim._asdict())
+
+
+async def _read(repository: TierRepository, name: str) -> Any:
+    body = decode_object(name, await repository.store.read(name), repository.key)
+    found = json.loads(bytes(body))
+    if "tier_format" in found and (version := found.pop("tier_format")) != FORMAT_VERSION:
+        raise BackupError(name, f"has format version {version}", "use a later release")
+    return found
+
+
+async def _write(repository: TierRepository, name: str, fields: dict[str, Any]) -> None:
+    builder = ObjectBuilder(name, repository.key)
+    builder.add(json.dumps({"tier_format": FORMAT_VERSION, **fields}).encode())
+    await repository.store.create(name, builder.finish())

@@ -1,0 +1,143 @@
+"""Local and total retention of tiered partitions.
+
+Each replica applies local retention by itself. Only the leader applies total retention, and deletes
+as DeleteRecords does: the followers adopt the new start, and `upload` commits it to the metadata.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING
+
+from streambus_broker.log.retention import Expiry
+from streambus_broker.partitions.delete_records import shorten
+from streambus_broker.partitions.remote_end import continues_remote
+from streambus_broker.remote.manifest import clip
+from streambus_broker.tiering.context import STORE_ERRORS
+from streambus_broker.tiering.policy import CommitHistory, expired_end, expiry_of
+
+if TYPE_CHECKING:
+    from streambus_broker.controller.records import RemoteLog
+    from streambus_broker.log.partition import PartitionLog
+    from streambus_broker.partitions.node import Node
+    from streambus_broker.partitions.replica import Replica
+    from streambus_broker.remote.manifest import Extent
+    from streambus_broker.remote.repository import TierRepository
+    from streambus_broker.tiering.context import TierContext
+    from streambus_broker.tiering.ownership import Ownership
+
+
+def wanted_local_start(node: Node, log: PartitionLog) -> int:
+    """The first offset that local retention would keep; raises `StorageError`."""
+    limits = log.settings.local_retention_ms, log.settings.local_retention_bytes
+    expiry = expiry_of(*limits, node.retention_now_ms(), log.size_bytes)
+    return node.store.start_after(log, expiry)[0]
+
+
+async def extents_from(repository: TierRepository, remote: RemoteLog, start: int) -> list[Extent]:
+    """List a remote log from an offset on: single segments first, and then whole manifests."""
+    manifest = (await repository.read_manifest(remote.manifest)).clipped(start, remote.end_offset)
+    extents = [*manifest.older, *manifest.segments]
+    for first in manifest.older[:1]:
+        segments = (await repository.read_manifest(first.name)).segments
+        extents[:1] = clip(segments, first.start_offset, first.end_offset)
+    return extents
+
+
+class Retention:
+    """The retention jobs. Only `expire_segments` waits for the store."""
+
+    def __init__(self, context: TierContext, ownership: Ownership) -> None:
+        self._ownership = ownership
+        self._context = context
+        self._node = context.node
+        self._histories: dict[Replica, CommitHistory] = {}
+        self._oldest: dict[Replica, Extent] = {}  # saves a download while nothing has expired
+
+    async def trim_disks(self) -> float:
+        """Delete the local batches past their local or total retention; return the pause."""
+        node, context = self._node, self._context
+        replicas = context.replicas()
+        node.store.tree.set_short_lived(each.stored.log.prefix for each in replicas)
+        self._histories = {each: self._histories.get(each) or CommitHistory() for each in replicas}
+        for replica in replicas:
+            with context.retried_later():
+                if replica.leading is not None:
+                    self._expire_without_store(replica.stored.log)
+                if node.replicas.get(replica.partition_id) is replica:
+                    self._delete_uploaded(replica)
+            await asyncio.sleep(0)
+        return context.rest_s()
+
+    def _delete_uploaded(self, replica: Replica) -> None:
+        node, log = self._node, replica.stored.log
+        remote = log.remote
+        if remote is None or not self._ownership.is_confirmed(self._context.active_tier):
+            return
+        delay_s = node.config.tier_local_delay_ms / 1000
+        end = self._histories[replica].aged_end(remote.end_offset, node.steady_s(), delay_s)
+        if remote.local_epoch >= 0 or end <= log.local_start_offset:
+            return
+        start = min(end, wanted_local_start(node, log))
+        if start > log.local_start_offset and continues_remote(replica.stored):
+            replica.stored.checkpoint_if_dirty()  # a restart cannot replay the deleted markers
+            before_bytes = log.size_bytes
+            node.store.advance_log_start(log, start)
+            self._context.counters.local_deleted_bytes += before_bytes - log.size_bytes
+
+    def _expire_without_store(self, log: PartitionLog) -> None:
+        """Apply total retention as far as the local log and the metadata show the new start."""
+        expiry = self._total_expiry(log, log.size_bytes)
+        if (remote := log.remote) is not None and expiry.before_timestamp_ms is not None:
+            if remote.max_timestamp_ms < expiry.before_timestamp_ms:
+                self._delete_before(log, remote.end_offset)
+            elif log.earliest_offset < log.local_start_offset:  # those records may be newer
+                expiry = expiry._replace(before_timestamp_ms=None)
+        start, position = self._node.store.start_after(log, expiry)
+        if position > log.start_position:
+            self._delete_before(log, start)
+
+    async def expire_segments(self) -> None:
+        """Apply total retention to the remote segments."""
+        context, problem = self._context, None
+        self._oldest = {each: first for each, first in self._oldest.items() if each.leading}
+        for replica in context.replicas():
+            try:
+                with context.retried_later():
+                    await self._expire_segments_of(replica)
+            except STORE_ERRORS as error:
+                problem = f"retention cannot read a manifest: {error}"
+                context.report("retention", problem)
+            await asyncio.sleep(0)
+        context.report("retention", problem)
+
+    async def _expire_segments_of(self, replica: Replica) -> None:
+        log, leading = replica.stored.log, replica.leading
+        remote, start = log.remote, log.earliest_offset
+        if leading is None or remote is None or self._context.active_tier is None:
+            return
+        newer_bytes = self._node.store.bytes_from(log, remote.end_offset)
+        expiry = self._total_expiry(log, remote.size_bytes + newer_bytes)
+        oldest = self._oldest.get(replica)
+        if expiry == (None, None) or (
+            oldest and oldest.end_offset > start and not expired_end([oldest], expiry)
+        ):
+            return
+        extents = await extents_from(self._context.repository(), remote, start)
+        if extents and replica.leading is leading:
+            self._oldest[replica] = extents[0]
+            size_bytes = sum(each.size_bytes for each in extents) + newer_bytes
+            self._delete_before(log, expired_end(extents, self._total_expiry(log, size_bytes)))
+
+    def _total_expiry(self, log: PartitionLog, size_bytes: int) -> Expiry:
+        settings, now_ms = log.settings, self._node.retention_now_ms()
+        if settings.importing or "delete" not in settings.cleanup_policy:
+            return Expiry(None, None)
+        return expiry_of(settings.retention_ms, settings.retention_bytes, now_ms, size_bytes)
+
+    def _delete_before(self, log: PartitionLog, offset: int) -> None:
+        node, before_bytes = self._node, log.size_bytes
+        if log.earliest_offset < offset <= log.high_watermark:
+            shorten(node, log, offset)
+            node.retention_deleted_bytes += before_bytes - log.size_bytes
+            node.fetch_sessions.on_log_start_advanced(log.partition_id)

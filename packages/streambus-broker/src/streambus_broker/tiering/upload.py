@@ -1,0 +1,197 @@
+"""A leader uploads segments, and commits each change of its partitions' remote logs.
+
+A broker builds one segment at a time. Nothing is remembered between rounds: after any failure the
+next round continues from the metadata, and `deletion` removes the objects that were left.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from typing import TYPE_CHECKING
+
+from streambus_broker.controller.commands import SetRemoteLogs
+from streambus_broker.controller.records import RemoteLog
+from streambus_broker.partitions.import_limit import import_upload_limit
+from streambus_broker.partitions.pacing import ReadPacer
+from streambus_broker.remote.manifest import Manifest
+from streambus_broker.remote.names import MANIFEST, SEGMENT, ObjectName, parse_name
+from streambus_broker.remote.segment import SegmentBuilder
+from streambus_broker.tiering.context import OBJECT_ERRORS, STORE_ERRORS
+from streambus_broker.tiering.ownership import CLAIM_SHIFT
+from streambus_broker.tiering.retention import extents_from, wanted_local_start
+
+if TYPE_CHECKING:
+    from streambus_broker.controller.commands import RemoteChange
+    from streambus_broker.log.partition import PartitionLog
+    from streambus_broker.partitions.replica import Replica
+    from streambus_broker.tiering.context import TierContext
+    from streambus_broker.tiering.ownership import Ownership
+
+_BATCH_S, _BATCH_CHANGES_MAX = 0.2, 500  # how long and how many changes gather for one command
+
+
+def upload_start(log: PartitionLog) -> int:
+    """The offset at which the next segment begins."""
+    return max(log.local_start_offset, log.remote.end_offset if log.remote else 0)
+
+
+def is_compacted(log: PartitionLog) -> bool:
+    """Whether a log is compacted, or still has batches that its replicas may have rewritten."""
+    return log.settings.compacts or log.compaction.extent.clean_to > log.local_start_offset
+
+
+class Uploader:
+    """The upload job."""
+
+    def __init__(self, context: TierContext, ownership: Ownership) -> None:
+        self._context = context
+        self._node = context.node
+        self._ownership = ownership
+        self._problem: str | None = None
+        self._is_store_down = False  # the rest of the round then changes only the metadata
+
+    async def run(self) -> float:
+        """Upload in rounds of one segment per partition, until none is due; return the pause."""
+        context, has_progress = self._context, True
+        while has_progress:
+            led = [each for each in context.replicas() if each.leading is not None]
+            self._node.random.shuffle(led)  # a partition that always fails must not block others
+            self._problem, self._is_store_down, has_progress = None, False, False
+            while led and (tier := context.active_tier):
+                if changes := await self._gather(led, tier.claim):
+                    with context.retried_later():
+                        stale = await context.quorum.propose(SetRemoteLogs(tier.claim, changes))
+                        has_progress |= len(stale) < len(changes)
+            context.report("upload", self._problem)
+        return context.rest_s()
+
+    async def _gather(self, led: list[Replica], claim: int) -> tuple[RemoteChange, ...]:
+        """Take partitions from ``led``, and prepare their changes for one command."""
+        node, context = self._node, self._context
+        changes: list[RemoteChange] = []
+        deadline_s = node.steady_s() + _BATCH_S
+        while led and len(changes) < _BATCH_CHANGES_MAX and node.steady_s() < deadline_s:
+            await asyncio.sleep(0)
+            if (replica := led.pop()).leading is None:
+                continue
+            log = replica.stored.log
+            before = after = log.remote
+            partition = log.topic, log.partition, log.partition_id, log.leader_epoch
+            try:
+                with context.retried_later():
+                    after = self._with_local_epoch(log, await self._clipped(log, after))
+                    after = await self._extended(replica, after, claim)
+            except STORE_ERRORS as error:
+                context.counters.upload_failures += 1
+                self._problem = f"an upload failed: {error}"
+                if isinstance(error, OBJECT_ERRORS):
+                    self._problem += "; `streambus tier start URL` rebuilds a lost manifest"
+                else:
+                    self._is_store_down = True
+            if after != before:
+                changes.append((*partition, before, after))
+        return tuple(changes)
+
+    async def _clipped(self, log: PartitionLog, remote: RemoteLog | None) -> RemoteLog | None:
+        """The remote log without its deleted records."""
+        start = log.earliest_offset
+        if remote is None or start >= remote.end_offset:
+            return None
+        if start <= remote.start_offset:
+            return remote
+        if not self._is_store_down:
+            with contextlib.suppress(*STORE_ERRORS):  # the size then remains an upper bound
+                extents = await extents_from(self._context.repository(), remote, start)
+                remote = remote._replace(size_bytes=sum(each.size_bytes for each in extents))
+        return remote._replace(start_offset=start)
+
+    def _with_local_epoch(self, log: PartitionLog, remote: RemoteLog | None) -> RemoteLog | None:
+        """Record whether local retention needs the store yet; until then, it can be stopped."""
+        if remote is None or remote.local_epoch < 0:
+            return remote
+        is_needed = wanted_local_start(self._node, log) > log.earliest_offset
+        return remote._replace(local_epoch=-1 if is_needed else log.leader_epoch)
+
+    def _due_end(self, log: PartitionLog) -> int | None:
+        """The offset up to which a segment should be written now; None if none is due."""
+        node, start = self._node, upload_start(log)
+        # Not `log.stable_offset`: DeleteRecords can move that into an open transaction.
+        stop = log.transactions.stable_offset(log.high_watermark)
+        if not log.settings.is_tiered or stop <= start:
+            return None
+        if is_compacted(log):
+            self._problem = (
+                "a topic with local retention is or was compacted, and is not uploaded;"
+                " `streambus tier status` shows its backlog"
+            )
+            return None
+        stop = max(start, min(stop, import_upload_limit(node, log)))
+        ready_bytes = node.store.bytes_from(log, start) - node.store.bytes_from(log, stop)
+        if ready_bytes >= node.config.tier_segment_bytes:
+            return stop
+        last = parse_name(log.remote.manifest) if log.remote else None
+        interval_ms = 0 if node.disk.is_low else node.config.tier_upload_interval_ms
+        if last is not None and abs(node.clock_ms() - last.created_ms) < interval_ms:
+            return None
+        return stop if ready_bytes and wanted_local_start(node, log) > start else None
+
+    async def _extended(
+        self, replica: Replica, remote: RemoteLog | None, claim: int
+    ) -> RemoteLog | None:
+        """Store the next segment and its manifest if one is due; return the new remote log."""
+        log, counters = replica.stored.log, self._context.counters
+        if self._is_store_down or replica.leading is None or (stop := self._due_end(log)) is None:
+            return remote
+        if not self._ownership.is_confirmed(self._context.active_tier):
+            return remote  # the original would delete a copy's objects
+        repository, manifest = await self._ownership.checked_repository(), Manifest()
+        if remote is not None:
+            try:
+                manifest = await repository.read_manifest(remote.manifest)
+            except FileNotFoundError:  # the manifest is lost, unless the share is not mounted
+                await self._ownership.checked_repository(again=True)
+                raise
+            manifest = manifest.clipped(remote.start_offset, remote.end_offset)
+        if (builder := await self._build(replica, stop, claim)) is None:
+            return remote
+        segment = await repository.write_segment(builder)
+        counters.uploaded_segments += 1
+        counters.uploaded_bytes += segment.size_bytes
+        if remote is not None and remote.end_offset < segment.start_offset <= log.earliest_offset:
+            remote, manifest = None, Manifest()  # its records were deleted meanwhile
+        remote = remote or RemoteLog("", segment.start_offset, 0, -1, 0, -1, log.leader_epoch)
+        epochs = zip(replica.stored.epochs.epochs, replica.stored.epochs.starts, strict=True)
+        name = self._name(log, MANIFEST, segment.end_offset, claim)
+        await repository.write_manifest(name, manifest.extended(remote.manifest, segment, epochs))
+        return remote._replace(
+            manifest=name,
+            end_offset=segment.end_offset,
+            last_epoch=builder.last_epoch,
+            size_bytes=remote.size_bytes + segment.size_bytes,
+            max_timestamp_ms=max(remote.max_timestamp_ms, segment.max_timestamp_ms),
+        )
+
+    async def _build(self, replica: Replica, stop: int, claim: int) -> SegmentBuilder | None:
+        """Read one segment's batches; None if they were deleted, or the leadership has ended."""
+        node, log, leading = self._node, replica.stored.log, replica.leading
+        if replica.stored.durable < stop:  # without followers, unsynced records are readable
+            await node.durability.wait_durable(node.store.tree.last_sequence)
+        start, pacer = upload_start(log), ReadPacer(is_urgent=True)
+        name, key = self._name(log, SEGMENT, start, claim), self._context.repository().key
+        builder = SegmentBuilder(name, key, start, node.config.tier_segment_bytes)
+        while (
+            leading and replica.leading is leading and log.local_start_offset <= builder.end_offset
+        ):
+            size_bytes = builder.add_chunk(
+                node.store.iter_batches(log, builder.end_offset), stop, log.transactions
+            )
+            if not size_bytes:
+                return builder if builder.size_bytes else None
+            await pacer.after_read(size_bytes)
+        return None
+
+    def _name(self, log: PartitionLog, kind: str, offset: int, claim: int) -> str:
+        now_ms = self._node.clock_ms()
+        token = claim << CLAIM_SHIFT | self._node.random.getrandbits(CLAIM_SHIFT)
+        return str(ObjectName(log.partition_id, kind, log.leader_epoch, offset, now_ms, token))

@@ -1,0 +1,65 @@
+"""The messages of tiered storage.
+
+Operators send `TierRequest` to the controller, which asks every broker for its progress.
+"""
+
+from streambus_protocol._tuples import NamedTuple
+from streambus_protocol._wire.shape import Int32, Int64, UInt16
+
+
+class TierRequest(NamedTuple):
+    """Set, remove or describe the cluster's remote store.
+
+    ``action`` is ``start``, ``stop``, ``status`` or ``discard``. ``start`` takes ``url``, and
+    ``take_over``, which confirms that no other copy of this cluster uses the store. ``discard``
+    gives up the remote records of ``topic`` and ``partition`` below the offset ``before``.
+    """
+
+    action: str
+    url: str = ""
+    take_over: bool = False
+    topic: str = ""
+    partition: Int32 = -1
+    before: Int64 = -1
+
+
+class TieredPartition(NamedTuple):
+    """A partition that has local retention or remote records.
+
+    The store holds ``remote_bytes``, from ``start_offset`` up to ``end_offset``. ``manifest`` names
+    the object that lists them; it is empty before the first upload. The leader holds
+    ``local_bytes``, and has not yet uploaded ``backlog_bytes`` of them; both are -1 if it did not
+    respond. ``topic`` is empty if the caller may not describe the topic.
+    """
+
+    topic: str
+    partition: Int32
+    partition_id: Int64
+    manifest: str
+    start_offset: Int64
+    end_offset: Int64
+    remote_bytes: Int64
+    local_bytes: Int64
+    backlog_bytes: Int64
+
+
+class TierResponse(NamedTuple):
+    """The state of tiered storage. ``url`` is empty if the cluster has no store.
+
+    ``problems``: the brokers' current failures, and the records that ``start`` found missing.
+    ``reclaimable_bytes``: deleted records that still occupy the brokers' disks.
+    """
+
+    error: UInt16
+    detail: str | None
+    url: str
+    is_suspended: bool
+    problems: tuple[str, ...]
+    reclaimable_bytes: Int64
+    partitions: tuple[TieredPartition, ...]
+
+
+class TierProgressRequest(NamedTuple):
+    """Ask a broker for its problems and the partitions it leads. ``broker_id``: the sender."""
+
+    broker_id: Int32

@@ -1,0 +1,190 @@
+"""Queues whose records are only in tiered storage."""
+
+import asyncio
+from contextlib import suppress
+
+from streambus_broker.embedded import EmbeddedBroker
+from streambus_client import Admin, AsyncProducer, AsyncQueueConsumer
+from streambus_protocol import ErrorCode, kafka
+from tests.broker.conftest import config_for
+from tests.links.sites import AbortError
+from tests.queues.raw import REJECT, RELEASE, offsets, simulated
+from tests.queues.share_client import Member
+from tests.queues.test_listing import client, listed
+from tests.queues.test_share_requests import fill
+from tests.remote.support import SETTINGS, TIERED, logs, start_tiering, until_remote
+from tests.support.kafka_client import KafkaClient
+from tests.support.waiting import wait_until
+
+tiered = simulated(brokers=1, tier_cache_bytes=1, **SETTINGS)
+
+
+async def send(world, batches, **options):
+    """Write batches of five records, each of which fills a segment."""
+    for _ in range(batches):
+        await world.send(5, value=bytes(1000), **options)
+
+
+async def offload(world):
+    await start_tiering(world.cluster)
+    await world.admin.alter_topic("jobs", config=TIERED)
+    await until_remote(world.cluster, "jobs", logs(world.cluster, "jobs")[0].next_offset)
+
+
+async def take(member, count, wait_ms=5000):
+    jobs = []
+    async with asyncio.timeout(60):
+        while len(jobs) < count:
+            jobs += await member.fetch(count - len(jobs), wait_ms)
+    return jobs
+
+
+@tiered
+async def test_a_queue_drains_fifty_remote_partitions(world):
+    await start_tiering(world.cluster)
+    await world.admin.create_topic("wide", partitions=50, config=TIERED)
+    async with client(world, AsyncProducer) as producer:
+        for number in range(50):
+            await producer.submit_many("wide", [b"v"] * 3, partition=number)
+    for number in range(50):
+        await until_remote(world.cluster, "wide", 3, number)
+    await world.admin.create_queue("q", "wide")
+    seen = []
+    async with asyncio.timeout(60), client(world, AsyncQueueConsumer, "wide", group="q") as member:
+        while len(seen) < 150:
+            seen += [(each.partition, each.offset) for each in await member.poll(timeout=1)]
+    assert sorted(seen) == [(number, offset) for number in range(50) for offset in range(3)]
+
+
+@tiered
+async def test_short_fetches_on_a_slow_store_use_no_attempt(world):
+    await send(world, 4)
+    await offload(world)
+    world.cluster.bucket.answers_s = 2
+    jobs = await take(await world.create(attempts_max=1), 20, wait_ms=100)
+    assert [job[:2] for job in jobs] == [(offset, 1) for offset in range(20)]
+
+
+@tiered
+async def test_an_outage_is_reported_and_keeps_locks_and_records(world):
+    await send(world, 8)
+    await offload(world)
+    member = await world.create(lock_duration_ms=60_000)
+    await member.ack(await take(member, 40), RELEASE, 0)
+    member = await world.restart()
+    held = await take(member, 1)
+    world.cluster.bucket.failing = 1
+    while jobs := await member.fetch(wait_ms=3000):
+        held += jobs
+    assert member.errors == [ErrorCode.STORAGE_FAILED]
+    await member.ack(held)
+    world.cluster.bucket.failing = 0
+    jobs = held + await take(member, 40 - len(held))
+    assert [job[:2] for job in jobs] == [(offset, 2) for offset in range(40)]
+    assert not await member.fetch()
+    assert not member.errors
+
+
+@tiered
+async def test_a_corrupt_segment_is_not_skipped(world):
+    await send(world, 3)
+    await offload(world)
+    objects = world.cluster.bucket.objects
+    name = sorted(each for each in objects if "segment" in each)[1]
+    intact, objects[name] = objects[name], bytes(len(objects[name]))
+    member = await world.create()
+    await member.ack(await take(member, 5))
+    assert not await member.fetch(wait_ms=3000)
+    assert member.errors == [ErrorCode.CORRUPT_BATCH]
+    objects[name] = intact
+    assert offsets(await take(member, 10)) == list(range(5, 15))
+
+
+@tiered
+async def test_delayed_jobs_are_listed_and_keep_their_key_order(world):
+    due_ms = world.now_ms + 40_000
+    await send(world, 4, key=lambda n: b"%d" % n, due_ms=lambda _: due_ms)
+    await world.create(order="key")
+    await offload(world)
+    member = await world.restart()
+    assert offsets(await listed(world, "delayed")) == list(range(20))
+    for first in range(0, 20, 5):
+        jobs = await take(member, 5)
+        assert offsets(jobs) == list(range(first, first + 5))
+        assert world.now_ms >= due_ms
+        assert not await member.fetch()
+        await member.ack(jobs)
+
+
+@tiered
+async def test_dead_letters_listing_and_redrive_read_remote_records(world):
+    await send(world, 8)
+    member = await world.create(dead_letter_topic="dead")
+    await world.admin.delete_topic("dead")
+    await member.drain(REJECT)
+    await offload(world)
+    await world.restart()
+    await world.admin.create_topic("dead")
+    assert [each.value for each in await world.letters()] == [bytes(1000)] * 40
+    await world.restart()
+    assert [each.value for each in await listed(world, "dead")] == [bytes(1000)] * 40
+    member = await world.restart()
+    assert await world.redrive() == (40, 0)
+    assert offsets(await take(member, 40)) == list(range(40))
+
+
+@tiered
+async def test_a_batch_that_was_cached_from_the_disk_stays_aborted(world):
+    await world.send(1000)  # the queue looks no further ahead, but caches the next batches
+    async with client(world, AsyncProducer) as producer:
+        with suppress(AbortError):
+            async with producer.transaction() as transaction:
+                await transaction.send("jobs", b"aborted")
+                await producer._flush(None)
+                raise AbortError
+        await asyncio.sleep(1)
+        await producer.send("jobs", b"last")
+    member = await world.create()
+    await offload(world)
+    assert (await take(member, 1001))[-1].value == b"last"
+
+
+@tiered
+async def test_a_queue_starts_at_a_time_in_the_remote_log(world):
+    await send(world, 2)
+    await asyncio.sleep(30)
+    await send(world, 2)
+    await offload(world)
+    member = await world.create(auto_offset_reset="by_duration:PT20S")
+    assert offsets(await take(member, 10)) == list(range(10, 20))
+
+
+def test_a_kafka_share_group_reads_remote_records(tmp_path):
+    (folder := tmp_path / "tier").mkdir()
+    config = config_for(tmp_path / "data", kafka_listen="127.0.0.1:0", **SETTINGS)
+    with (
+        EmbeddedBroker(config) as broker,
+        Admin(broker.address) as admin,
+        KafkaClient(broker.kafka_address) as connection,
+    ):
+        fill(connection)
+        admin.start_tiering(str(folder))
+        admin.alter_topic("t", config=TIERED)
+        wait_until(lambda: not admin.describe_tiering().partitions[0].local_bytes, "the upload")
+        found = Member(connection).fetch(4)
+        assert found.acquired_records == ((0, 3, 1),)
+        assert [each.values for each in kafka.iterate_records(found.records)] == [[bytes(100)] * 4]
+
+
+@tiered
+async def test_locks_on_remote_records_are_reclaimed_from_a_slow_store(world):
+    await send(world, 8)
+    await offload(world)
+    await world.create()
+    async with client(world, AsyncQueueConsumer, "jobs", group=world.group) as queue:
+        running = await queue.poll(40, timeout=5)
+        world.cluster.bucket.answers_s = 1
+        other = await world.restart()
+        assert offsets(await take(other, 40 - len(running))) == list(range(len(running), 40))
+        assert running
+        assert (await world.status()).acquired == 40
