@@ -1,4 +1,4 @@
-"""Derives the metadata of the ``streambus`` distribution from the six packages that it bundles."""
+"""Derives the metadata of the ``streambus`` distribution from the packages that it bundles."""
 
 from __future__ import annotations
 

@@ -53,6 +53,15 @@ apt_install() { # apt_install PROGRAM PACKAGE: as root on Debian, install it if 
     fi
 }
 
+has_postgres() { # looks where tests/support/postgres.py does
+    [[ -n "${STREAMBUS_TEST_POSTGRES:-}" ]] ||
+        { compgen -G '/usr/lib/postgresql/*/bin/pg_ctl' || command -v pg_ctl; } >/dev/null
+}
+
+install_postgres() { # the tests start their own servers, on free ports
+    has_postgres || DEBIAN_FRONTEND=noninteractive apt_install pg_ctl postgresql
+}
+
 failed=()
 step() { # step NAME COMMAND...: run it, record any failure and continue
     local name="$1" started=$SECONDS

@@ -7,13 +7,14 @@ import re
 from typing import Any
 
 from tools import ROOT
-from tools.monitoring_table import BROKERS, CLUSTER, TABLE, TRAFFIC, AlertRule, Panel
+from tools.monitoring_table import BROKERS, CLUSTER, CONNECTORS, TABLE, TRAFFIC, AlertRule, Panel
 
 FOLDER = ROOT / "deploy" / "monitoring"
 TITLES = {
     CLUSTER: "StreamBus: cluster",
     TRAFFIC: "StreamBus: traffic",
     BROKERS: "StreamBus: brokers",
+    CONNECTORS: "StreamBus: connectors",
 }
 SOURCE = {"type": "prometheus", "uid": "${source}"}
 _HEAD = "# Written by `python -m tools.monitoring_files`; do not edit by hand.\n"
@@ -49,6 +50,10 @@ def scrape_config() -> str:
         '    static_configs: [{targets: ["127.0.0.1:9192"]}]\n'
         for name, path in (("streambus", "/metrics"), ("streambus-groups", "/metrics/kafka"))
     )
+    jobs += (
+        "  - job_name: streambus-connect\n    scrape_interval: 15s\n"
+        "    static_configs: [{targets: []}]  # each `streambus connect run --http` address\n"
+    )
     return f"{_HEAD}rule_files: [alerts.yml]\nscrape_configs:\n{jobs}"
 
 
@@ -80,8 +85,9 @@ def dashboard(name: str) -> str:
 def scope_to_cluster(expression: str) -> str:
     """Restrict a query to the selected cluster, and match its rate windows to the graph's step."""
     for prefixes, job in (
-        ("streambus(?!_queue_)|process", "$cluster"),
+        ("streambus(?!_queue_|_connect_)|process", "$cluster"),
         ("kafka|streambus_queue", "${cluster}-groups"),
+        ("streambus_connect", "${cluster}-connect"),
     ):
         expression = re.sub(rf"\b({prefixes})_\w+", rf'\g<0>{{job="{job}"}}', expression)
     return expression.replace("[1m]", "[$__rate_interval]")

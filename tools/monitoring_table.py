@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-CLUSTER, TRAFFIC, BROKERS = "cluster", "traffic", "brokers"
+CLUSTER, TRAFFIC, BROKERS, CONNECTORS = "cluster", "traffic", "brokers", "connectors"
 """The dashboards."""
 
 
@@ -49,7 +49,7 @@ class Panel(NamedTuple):
     alarms: tuple[AlertRule, ...] = ()
 
 
-_BROKER_JOBS = '{job=~"streambus.*", job!~".*-groups"}'
+_BROKER_JOBS = '{job=~"streambus.*", job!~".*-(groups|connect)"}'
 """The selector for metrics that other programs also export. Each cluster has its own job."""
 _HANDLING = (
     "sum by (api) (rate(streambus_request_handling_seconds_sum[1m]))"
@@ -436,6 +436,30 @@ TABLE = (
         ),
     ),
     Panel(
+        CLUSTER, "Tiered storage: size", "bytes",
+        (("sum by (job) (streambus_tier_remote_bytes)", "remote"),
+         ("sum by (job) (streambus_tier_backlog_bytes)", "not uploaded")),
+        (
+            AlertRule(
+                "StreambusTierBehind", "streambus_tier_backlog_segments > 4", "15m", False,
+                "{{ $value }} segments on {{ $labels.instance }} wait for their upload.",
+                "The disk fills meanwhile. Run streambus tier status.",
+            ),
+            AlertRule(
+                "StreambusTierFails",
+                'max by (job, code) (streambus_cluster_problems{code=~"tier_.+"}) > 0',
+                "5m", True,
+                "The tiered storage of {{ $labels.job }} has the problem {{ $labels.code }}.",
+                _SEE_HEALTH,
+            ),
+        ),
+    ),
+    Panel(
+        CLUSTER, "Tiered storage: transfers", "Bps",
+        (("sum by (job) (rate(streambus_tier_uploaded_bytes_total[1m]))", "uploaded"),
+         ("sum by (job) (rate(streambus_tier_downloaded_bytes_total[1m]))", "downloaded")),
+    ),
+    Panel(
         BROKERS, "Connections", "short", (("streambus_connections", "{{instance}}"),),
     ),
     Panel(
@@ -470,5 +494,47 @@ TABLE = (
                 "Free space on the broker's disk; its log shows the error.",
             ),
         ),
+    ),
+    Panel(
+        CONNECTORS, "Healthy", "short",
+        (("min by (connector) (streambus_connect_healthy)", "{{connector}}"),),
+        (
+            AlertRule(
+                "StreambusConnectorUnhealthy",  # an average, because a crashing task is up at times
+                "min by (job, connector) (avg_over_time(streambus_connect_healthy[2m])) < 0.9",
+                "5m", False, "Connector {{ $labels.connector }} is unhealthy.",
+                "streambus connect status shows the error, and streambus connect check the remedy.",
+            ),
+            AlertRule(
+                "StreambusConnectDown", 'up{job=~"streambus.*-connect"} == 0', "5m", False,
+                "The connectors on {{ $labels.instance }} do not respond.",
+                "Start streambus connect run again: a stopped source still retains WAL.",
+            ),
+        ),
+    ),
+    Panel(
+        CONNECTORS, "Retained WAL", "bytes",
+        (("max by (connector) (streambus_connect_retained_bytes)", "{{connector}}"),),
+        (
+            AlertRule(
+                "StreambusConnectorRetainsWal",
+                "max by (job, connector) (streambus_connect_retained_bytes) > 5 * 2^30", "10m",
+                True, "The database keeps over 5 GiB of WAL for {{ $labels.connector }}.",
+                "Repair the source before the database's disk fills: see streambus connect status."
+                " If it is obsolete, run streambus connect reset with --drop-slot.",
+            ),
+        ),
+    ),
+    Panel(
+        CONNECTORS, "Lag in records", "short",
+        (("max by (connector) (streambus_connect_lag_records)", "{{connector}}"),),
+    ),
+    Panel(
+        CONNECTORS, "Records per second", "short",
+        (("sum by (connector) (rate(streambus_connect_records_total[1m]))", "{{connector}}"),),
+    ),
+    Panel(
+        CONNECTORS, "Dead letters per second", "short",
+        (("sum by (connector) (rate(streambus_connect_dead_letters_total[1m]))", "{{connector}}"),),
     ),
 )  # fmt: skip

@@ -31,6 +31,9 @@ MODULES = (
     "streambus_protocol.errors",
     "streambus_protocol.kafka",
     "streambus_protocol.sasl",
+    "streambus_connect",
+    "streambus_connect.errors",
+    "streambus_connect.testing",
     "streambus_migrate.errors",
 )
 

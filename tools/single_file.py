@@ -24,9 +24,12 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
 ROOT = Path(__file__).resolve().parents[1]
-MEMBERS = ("protocol", "storage", "raft", "client", "broker", "migrate")
-EXTRAS = "streambus-broker[backup,kubernetes,oauth,schemas,tracing]"
-"""Nothing can be installed into the file later."""
+MEMBERS = ("protocol", "storage", "raft", "client", "broker", "connect", "migrate")
+EXTRAS = (
+    "streambus-broker[backup,kubernetes,oauth,schemas,tracing]",
+    "streambus-connect[http,postgres,schedule,sql]",
+)
+"""Nothing can be installed into the file later. Arrow and Delta are left out for their size."""
 EPOCH = (1980, 1, 1, 0, 0, 0)
 """A fixed timestamp for all entries, which makes the build reproducible."""
 
@@ -34,7 +37,7 @@ EPOCH = (1980, 1, 1, 0, 0, 0)
 def install(folder: Path, packages: Sequence[Path]) -> None:
     """Install packages and their dependencies into a folder, compiled to bytecode."""
     uv = [sys.executable, "-m", "uv", "pip", "install", "--quiet", "--python", sys.executable]
-    subprocess.run([*uv, "--target", folder, *packages, EXTRAS], check=True)
+    subprocess.run([*uv, "--target", folder, *packages, *EXTRAS], check=True)
     # Use unchecked bytecode: the cache never changes, and the archive does not preserve file times.
     compiling = [sys.executable, "-m", "compileall", "-q", "--invalidation-mode", "unchecked-hash"]
     bare = {name: value for name, value in os.environ.items() if not name.startswith("PYTHON")}

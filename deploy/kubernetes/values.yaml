@@ -33,11 +33,14 @@ externalAdvertise: ""
 # Secret with ca.crt and ca.key. Without it there is no encryption and no login.
 securitySecret: ""
 
-# Sources of environment variables, such as credentials for a backup.
+# Sources of environment variables, such as credentials for a bucket.
 envFrom: []
 
-# Secret that is mounted at /etc/streambus/files, for backup keys.
+# Secret that is mounted at /etc/streambus/files, for key files.
 filesSecret: ""
+
+# ReadWriteMany claim, mounted at /mnt/tier, for tiering to a folder.
+tierClaim: ""
 
 # Service account of the pods, for a workload identity.
 serviceAccount: "default"

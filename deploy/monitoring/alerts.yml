@@ -59,7 +59,7 @@ groups:
           summary: "The storage of {{ $value }} broker(s) rejects writes."
           description: "Free space on their disks, or replace them: streambus cluster members names them."
       - alert: StreambusBrokerDown
-        expr: "up{job=~\"streambus.*\", job!~\".*-groups\"} == 0 or streambus_process_up == 0"
+        expr: "up{job=~\"streambus.*\", job!~\".*-(groups|connect)\"} == 0 or streambus_process_up == 0"
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -261,8 +261,22 @@ groups:
         annotations:
           summary: "The backup of {{ $labels.job }} cannot be written or restored."
           description: "streambus backup status names the cause."
+      - alert: StreambusTierBehind
+        expr: "streambus_tier_backlog_segments > 4"
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} segments on {{ $labels.instance }} wait for their upload."
+          description: "The disk fills meanwhile. Run streambus tier status."
+      - alert: StreambusTierFails
+        expr: "max by (job, code) (streambus_cluster_problems{code=~\"tier_.+\"}) > 0"
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "The tiered storage of {{ $labels.job }} has the problem {{ $labels.code }}."
+          description: "streambus cluster health names the cause and the remedy."
       - alert: StreambusFilesRunOut
-        expr: "process_open_fds{job=~\"streambus.*\", job!~\".*-groups\"} / process_max_fds > 0.9"
+        expr: "process_open_fds{job=~\"streambus.*\", job!~\".*-(groups|connect)\"} / process_max_fds > 0.9"
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -282,3 +296,24 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot write its audit log, and refuses changes."
           description: "Free space on the broker's disk; its log shows the error."
+      - alert: StreambusConnectorUnhealthy
+        expr: "min by (job, connector) (avg_over_time(streambus_connect_healthy[2m])) < 0.9"
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Connector {{ $labels.connector }} is unhealthy."
+          description: "streambus connect status shows the error, and streambus connect check the remedy."
+      - alert: StreambusConnectDown
+        expr: "up{job=~\"streambus.*-connect\"} == 0"
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The connectors on {{ $labels.instance }} do not respond."
+          description: "Start streambus connect run again: a stopped source still retains WAL."
+      - alert: StreambusConnectorRetainsWal
+        expr: "max by (job, connector) (streambus_connect_retained_bytes) > 5 * 2^30"
+        for: 10m
+        labels: {severity: critical}
+        annotations:
+          summary: "The database keeps over 5 GiB of WAL for {{ $labels.connector }}."
+          description: "Repair the source before the database's disk fills: see streambus connect status. If it is obsolete, run streambus connect reset with --drop-slot."

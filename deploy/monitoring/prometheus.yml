@@ -9,3 +9,6 @@ scrape_configs:
     metrics_path: /metrics/kafka
     scrape_interval: 15s
     static_configs: [{targets: ["127.0.0.1:9192"]}]
+  - job_name: streambus-connect
+    scrape_interval: 15s
+    static_configs: [{targets: []}]  # each `streambus connect run --http` address

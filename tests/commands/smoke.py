@@ -25,8 +25,17 @@ SCHEMAS = {
 }
 LIBRARIES = """
 import streambus_broker.security.tokens, streambus_broker.telemetry.traces
-from streambus_broker.backup.store import open_store
+from streambus_broker.objects.store import open_store
 open_store("s3://bucket/prefix")  # sends no request
+"""
+CONNECTORS = """
+sources.log = {type = "tail", paths = ["events.log"], topic = "events"}
+sources.tick = {type = "schedule", cron = "* * * * * *", timezone = "Asia/Tokyo", topic = "ticks"}
+sources.shop = {type = "postgres", url = "postgresql://CLOSED/a", tables = ["public.a"]}
+sinks.files = {type = "files", topics = ["events"], path = "files", flush_ms = 100}
+sinks.delta = {type = "delta", topics = ["events"], path = "delta", flush_ms = 100}
+sinks.table = {type = "sql", topics = ["events"], url = "postgresql://CLOSED/a", table = "a"}
+sinks.hook = {type = "http", topics = ["events"], url = "http://CLOSED/"}
 """
 
 
@@ -104,6 +113,34 @@ def backup():
     cli("backup", "verify", folder)
 
 
+def connectors():
+    """Run those that need no server. The others must get as far as a refused connection."""
+    Path("events.log").write_text('{"id": 1}\n')
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        address = f"127.0.0.1:{closed.getsockname()[1]}"
+        Path("connect.toml").write_text(CONNECTORS.replace("CLOSED", address))
+        findings = json.loads(cli("connect", "check", "connect.toml", "-o", "json", code=8))
+    errors = [each for each in findings if each["level"] == "error"]
+    assert {each["name"] for each in errors} == {"shop", "table", "hook"}, errors
+    assert all("refused" in each["problem"] for each in errors), errors
+    cli("topic", "create", "ticks")
+    chosen = ["connect.toml", "log", "tick", "files", "delta"]
+    with subprocess.Popen([STREAMBUS, "connect", "run", *chosen]) as run:
+        try:
+            deadline = time.monotonic() + 120
+            while not all(list(Path(each).rglob("*.parquet")) for each in ("files", "delta")):
+                assert time.monotonic() < deadline, "a sink has written nothing"
+                time.sleep(0.2)
+            with Consumer(os.environ["STREAMBUS_BROKERS"], "ticks", start="earliest") as consumer:
+                assert consumer.poll(timeout=120)
+        finally:
+            run.terminate()
+    assert run.returncode == 0
+    tasks = json.loads(cli("connect", "status", *chosen, "-o", "json"))
+    assert [each["records"] for each in tasks[2:]] == [1, 1], tasks
+
+
 def main():
     started = time.monotonic()
     with socket.create_server(("127.0.0.1", 0)) as probe:
@@ -120,6 +157,7 @@ def main():
                 asyncio.run(async_clients(address))
                 commands()
                 web(f"http://{web_address}")
+                connectors()
                 backup()
             finally:
                 broker.terminate()

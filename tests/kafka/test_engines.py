@@ -3,18 +3,15 @@
 from __future__ import annotations
 
 import json
-import os
 import shutil
 import subprocess
-import tempfile
-from pathlib import Path
 from typing import TYPE_CHECKING
 
 import pytest
 
 from streambus_client import Consumer
 from tests.kafka.conftest import EXAMPLES, ON_REQUEST, Site, java
-from tests.support.ports import free_ports
+from tests.support.postgres import Postgres, find_programs
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -58,23 +55,10 @@ def test_spark_copies_everything_through_a_restart_of_the_broker(single: Site) -
 @pytest.fixture
 def postgres() -> Iterator[str]:
     """The port of an empty PostgreSQL with logical replication."""
-    debian = Path("/usr/lib/postgresql").glob("*/bin/pg_ctl")
-    control = shutil.which("pg_ctl") or next(map(str, debian), None)
-    if control is None or shutil.which("psql") is None:
+    if not find_programs() or shutil.which("psql") is None:
         pytest.skip("PostgreSQL is not installed")
-    user = "nobody" if os.geteuid() == 0 else None  # it refuses to run as root
-    [port] = free_ports(1)
-    with tempfile.TemporaryDirectory() as folder:
-        if user is not None:
-            shutil.chown(folder, user)
-
-        def run(*arguments: str) -> None:
-            subprocess.run([control, "-D", folder, *arguments], cwd=folder, user=user, check=True)
-
-        run("initdb", "-o", "--username postgres --auth trust --no-sync")
-        run("start", "-o", f"-h 127.0.0.1 -p {port} -k {folder} -c wal_level=logical")
-        yield str(port)
-        run("stop", "--mode", "immediate")
+    with Postgres() as server:
+        yield str(server.port)
 
 
 def test_debezium_resumes_at_the_position_in_its_topic(single: Site, postgres: str) -> None:

@@ -155,7 +155,7 @@ def test_consumer_settings(text: str, settings: dict[str, object]) -> None:
         ("topic", "cleanup.policy=", Disposition.CONVERTED),
         ("topic", "max.message.bytes=9999999999", Disposition.INVALID),
         ("topic", "remote.storage.enable=FALSE", Disposition.NOT_NEEDED),
-        ("topic", "remote.storage.enable=true", Disposition.NOT_SUPPORTED),
+        ("topic", "remote.storage.enable=true", Disposition.NOT_NEEDED),
         ("topic", "segment.bytes=1", Disposition.NOT_NEEDED),
         ("topic", "no.such.key=1", Disposition.UNKNOWN),
         ("server", "log.dirs=/a,/b", Disposition.NOT_SUPPORTED),

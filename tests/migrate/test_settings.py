@@ -18,6 +18,25 @@ if TYPE_CHECKING:
 pytest.importorskip("crc32c", reason="the extra 'kafka' is not installed")
 
 
+@pytest.mark.parametrize(
+    ("enabled", "paused", "limit", "expected"),
+    [
+        ("true", "false", "1000", {"local_retention_ms": 1000}),
+        ("true", "false", "-2", {}),
+        ("true", "true", "1000", {}),
+        ("false", "false", "1000", {}),
+    ],
+)
+def test_local_retention_is_kept_where_kafka_applies_it(enabled, paused, limit, expected):
+    config = {
+        "remote.storage.enable": enabled,
+        "remote.log.copy.disable": paused,
+        "local.retention.ms": limit,
+        "local.retention.bytes": "-2",
+    }
+    assert convert_topic_settings("t", config) == (expected, [])
+
+
 def test_the_defaults_of_the_target_do_not_replace_those_of_kafka(
     source: EmbeddedBroker, tmp_path: Path
 ) -> None:

@@ -7,7 +7,7 @@ standard library and public names. The result is JSON on stdout; `surface` descr
 import contextlib
 import dataclasses
 import enum
-import importlib
+import importlib.util
 import inspect
 import json
 import pkgutil
@@ -23,6 +23,8 @@ from importlib.metadata import distribution
 from pathlib import Path
 
 LIBRARIES = ["streambus_storage", "streambus_raft", "streambus_protocol", "streambus_client"]
+if importlib.util.find_spec("streambus_connect"):  # earlier releases lack it
+    LIBRARIES.append("streambus_connect")
 APPLICATIONS = ["streambus_broker", "streambus_migrate"]
 
 METRIC_PAGES = ["/metrics", "/metrics/detail", "/metrics/kafka"]
@@ -45,6 +47,9 @@ JSON_COMMANDS = [
     *(f"cluster {word}" for word in ("info", "health", "members", "settings", "upgrade")),
     *(f"group {words}" for words in ("list", "describe g", "offsets g", "describe q", "redrive q")),
     "group jobs q",
+    "tier status",
+    *("connect check connect.toml", "connect status connect.toml"),
+    "connect reset connect.toml out --to latest --dry-run",
     *("schema list", "schema show t-value", "transaction list", "link list"),
     *("consume t --exit", "bench --records 5 --sends 2"),
 ]
@@ -211,10 +216,18 @@ def use(address, url):
         producer.send("t", b"value", key=b"key", headers=[("header", b"value")])
         if hasattr(admin, "create_queue"):
             admin.create_queue("q", "t")
+        if hasattr(admin, "start_tiering"):
+            Path("tier").mkdir()
+            admin.start_tiering(str(Path("tier").absolute()))
+            admin.alter_topic("t", config={"local_retention_ms": 3_600_000})
     if "group" in inspect.signature(Consumer).parameters:
         with Consumer(address, "t", group="g", start="earliest") as consumer:
             assert consumer.poll(timeout=WAIT_S_MAX)
             consumer.commit()
+    Path("connect.toml").write_text('[sinks.out]\ntype = "discard:Sink"\ntopics = ["t", "missing"]')
+    Path("discard.py").write_text(
+        "from streambus_connect import RecordSink\nclass Sink(RecordSink): handle = id"
+    )
     request(f"{url}/subjects/t-value/versions", json.dumps({"schema": '"string"'}).encode())
 
 

@@ -38,6 +38,8 @@ BREACHES = [
         "from streambus_protocol.kafka import _records",
         "streambus_protocol.kafka._records",
     ),
+    ("streambus_broker", "import streambus_connect", "streambus_connect"),
+    ("streambus_connect", "import streambus_protocol", "streambus_protocol"),
     ("streambus_protocol", "from time import monotonic", "time"),
 ]
 """The breaches: the offending module, the kind of breach, and the forbidden import."""
@@ -49,6 +51,7 @@ CONTRACTS = [
         f"Other packages use only the public API of streambus_{name}"
         for name in ("storage", "raft", "protocol", "client")
     ),
+    "Connectors use only the client",
     "Decisions have no I/O, clock, thread or randomness",
 ]
 SOURCES = sorted((ROOT / "packages").glob("*/src"))

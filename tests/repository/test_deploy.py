@@ -24,7 +24,6 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 DEPLOY = ROOT / "deploy"
-UNIT = (DEPLOY / "streambus.service").read_text(encoding="utf-8")
 CONTAINER = (DEPLOY / "Containerfile").read_text(encoding="utf-8")
 TIMEOUT_S = 60
 
@@ -34,18 +33,20 @@ def test_settings_are_valid() -> None:
     assert loaded.warnings == []
 
 
-def test_unit_is_valid_and_names_a_command_that_exists(tmp_path: Path) -> None:
-    (command,) = re.findall(r"^ExecStart=(.*)$", UNIT, re.MULTILINE)
-    program, verb, *options = command.split()
-    assert (program, verb) == ("/opt/streambus/bin/streambus", "serve")
-    shown = run(sys.executable, "-m", "streambus_client", "serve", "--help", cwd=tmp_path)
-    for option in options[::2]:
+@pytest.mark.parametrize("name", ["streambus.service", "streambus-connect.service"])
+def test_unit_is_valid_and_names_a_command_that_exists(name: str, tmp_path: Path) -> None:
+    text = (DEPLOY / name).read_text(encoding="utf-8")
+    (command,) = re.findall(r"^ExecStart=(.*)$", text, re.MULTILINE)
+    program, *words = command.split()
+    assert program == "/opt/streambus/bin/streambus"
+    shown = run(sys.executable, "-m", "streambus_client", *words, "--help", cwd=tmp_path)
+    for option in re.findall(r"--\S+", command):
         assert option in shown
     verify = shutil.which("systemd-analyze")
     if verify is None:
         pytest.skip("systemd-analyze is not installed")
-    unit = tmp_path / "streambus.service"
-    unit.write_text(UNIT.replace(program, sys.executable), encoding="utf-8")
+    unit = tmp_path / name
+    unit.write_text(text.replace(program, sys.executable), encoding="utf-8")
     done = subprocess.run(
         [verify, "verify", str(unit)], capture_output=True, text=True, check=False
     )

@@ -55,8 +55,8 @@ def run(*command: str | Path, cwd: Path, timeout: float = 100) -> str:
     return done.stdout
 
 
-def test_six_distributions_exist() -> None:
-    names = ["broker", "client", "migrate", "protocol", "raft", "storage"]
+def test_seven_distributions_exist() -> None:
+    names = ["broker", "client", "connect", "migrate", "protocol", "raft", "storage"]
     assert [f"streambus-{name}" for name in names] == DISTRIBUTIONS
 
 

@@ -75,7 +75,7 @@ def test_messages_name_the_declared_libraries_of_each_extra(name):
             assert shlex.quote(requirement) in code
 
 
-def test_bundle_is_the_union_of_the_six_wheels(built, tmp_path):
+def test_bundle_is_the_union_of_the_wheels(built, tmp_path):
     def contents(folder):
         with zipfile.ZipFile(wheel_of(folder)) as wheel:
             info = {

@@ -27,7 +27,7 @@ CHOSEN: dict[str, dict[str, Any]] = {
     "much": {
         "securitySecret": "certificates", "serviceMonitor": True, "storageClass": "fast",
         "resources": {"limits": {"memory": "8Gi"}}, "tolerations": [{"operator": "Exists"}],
-        "nodeSelector": {"disk": "ssd"}, "podAnnotations": {"a": "b"},
+        "nodeSelector": {"disk": "ssd"}, "podAnnotations": {"a": "b"}, "tierClaim": "history",
         "clients": [{"namespaceSelector": {}}], "image": "registry.example/streambus:1",
     },
     "native": {"kafka": False, "assignedUser": True, "serviceAccountToken": True},

@@ -21,6 +21,7 @@ from streambus_broker.http.metrics.cluster import PROBLEMS
 from streambus_broker.http.metrics.host import process_metrics
 from streambus_broker.kubernetes.command import manifests
 from streambus_client import Admin, Producer
+from streambus_connect._runtime.metrics import render_metrics
 from tests.repository.conftest import ROOT
 from tests.support.command_line import streambus
 from tools import monitoring_files
@@ -34,6 +35,27 @@ EXPRESSIONS += [alarm.when for row in TABLE for alarm in row.alarms]
 FIRES = """
 rule_files: [alerts.yml]
 tests:
+  - interval: 1m
+    input_series:
+      - {series: 'streambus_tier_backlog_segments{instance="a"}', values: 5x20}
+      - {series: 'streambus_tier_backlog_segments{instance="b"}', values: 9x9 0x10}
+      - {series: 'streambus_cluster_problems{job="s", code="tier_suspended"}', values: 1x20}
+      - {series: 'streambus_cluster_problems{job="s", code="tier_failing"}', values: 0x20}
+    alert_rule_test:
+      - eval_time: 17m
+        alertname: StreambusTierBehind
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a}
+            exp_annotations:
+              summary: 5 segments on a wait for their upload.
+              description: The disk fills meanwhile. Run streambus tier status.
+      - eval_time: 7m
+        alertname: StreambusTierFails
+        exp_alerts:
+          - exp_labels: {severity: critical, job: s, code: tier_suspended}
+            exp_annotations:
+              summary: The tiered storage of s has the problem tier_suspended.
+              description: streambus cluster health names the cause and the remedy.
   - interval: 30s
     input_series:
       - series: 'streambus_troubled_partitions{job="streambus", problem="offline"}'
@@ -99,6 +121,25 @@ tests:
               summary: Queue slow falls behind.
               description: >-
                 See streambus group describe: add workers, or find out why they are slow.
+  - interval: 1m
+    input_series:
+      - {series: 'streambus_connect_healthy{connector="shop", task="0"}', values: 1x20}
+      - {series: 'streambus_connect_healthy{connector="shop", task="1"}', values: 0 1 0 1 0 1 0 1}
+      - {series: 'streambus_connect_healthy{connector="restarted"}', values: 1x4 0 1x9}
+      - {series: 'streambus_connect_retained_bytes{connector="shop"}', values: 6000000000x20}
+    alert_rule_test:
+      - eval_time: 7m
+        alertname: StreambusConnectorUnhealthy
+        exp_alerts:
+          - exp_labels: {severity: warning, connector: shop}
+            exp_annotations:
+              summary: Connector shop is unhealthy.
+              description: >-
+                streambus connect status shows the error, and streambus connect check the remedy.
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="StreambusConnectorRetainsWal", alertstate="firing"})
+        eval_time: 15m
+        exp_samples: [{labels: "{}", value: 1}]
 """
 
 
@@ -109,10 +150,11 @@ def test_generated_files_are_current() -> None:
     assert written == monitoring_files.files(), remedy
 
 
-def test_every_metric_exists() -> None:
+def test_every_metric_exists(tmp_path: Path) -> None:
     with EmbeddedBroker() as running:
         with Admin(running.address) as admin:
             admin.create_topic("t")
+            admin.start_tiering(str(tmp_path))
         with Producer(running.address) as producer:
             producer.send("t", b"v")
         assert running.broker is not None
@@ -125,6 +167,7 @@ def test_every_metric_exists() -> None:
     assert not re.search(r'[{,](job|instance)="', text), "Prometheus sets these labels itself"
     # These exist only with certificates, or with a backup.
     text += inspect.getsource(security) + inspect.getsource(backup)
+    text += render_metrics([])
     named = set(re.findall(r"\b(?:streambus|kafka|process)_\w+", " ".join(EXPRESSIONS)))
     assert len(named) > 25
     for name in named:

@@ -140,6 +140,7 @@ class KafkaBroker:
             name ``{port}`` and ``{controller}``, the ports of its two listeners.
         version: The version of Kafka.
         jvm: Options of its virtual machine.
+        plugins: Further jars for its class path.
 
     Attributes:
         address: ``host:port`` for clients.
@@ -156,9 +157,11 @@ class KafkaBroker:
         settings: str = "",
         version: str = VERSION,
         jvm: tuple[str, ...] = FRUGAL_JVM,
+        plugins: tuple[Path, ...] = (),
     ) -> None:
         [logger] = jars(version).glob("slf4j-simple-*")  # first: Kafka 3 brings a silent one along
-        self._java = ["java", *jvm, "-cp", f"{logger}:{jars(version)}/*"]
+        class_path = ":".join(map(str, (logger, jars(version) / "*", *plugins)))
+        self._java = ["java", *jvm, "-cp", class_path]
         self._log, self._settings = folder / "broker.log", folder / "server.properties"
         port, self.controller_port = free_ports(2)
         self.address = f"127.0.0.1:{port}"

@@ -435,6 +435,10 @@ spec:
             - name: "files"
               mountPath: "/etc/streambus/files"
             {{- end }}
+            {{- if .Values.tierClaim }}
+            - name: "tier"
+              mountPath: "/mnt/tier"
+            {{- end }}
             {{- if .Values.securitySecret }}
             - name: "certificates"
               mountPath: "/etc/streambus/certificates"
@@ -447,6 +451,11 @@ spec:
         - name: "files"
           secret:
             secretName: {{ toJson .Values.filesSecret }}
+        {{- end }}
+        {{- if .Values.tierClaim }}
+        - name: "tier"
+          persistentVolumeClaim:
+            claimName: {{ toJson .Values.tierClaim }}
         {{- end }}
         - name: "tmp"
           emptyDir: {}

@@ -95,10 +95,13 @@ spec:
                   items:
                     type: "object"
                     x-kubernetes-preserve-unknown-fields: true
-                  description: "Sources of environment variables, such as credentials for a backup."
+                  description: "Sources of environment variables, such as credentials for a bucket."
                 filesSecret:
                   type: "string"
-                  description: "Secret that is mounted at /etc/streambus/files, for backup keys."
+                  description: "Secret that is mounted at /etc/streambus/files, for key files."
+                tierClaim:
+                  type: "string"
+                  description: "ReadWriteMany claim, mounted at /mnt/tier, for tiering to a folder."
                 serviceAccount:
                   type: "string"
                   description: "Service account of the pods, for a workload identity."

@@ -8,7 +8,7 @@ from __future__ import annotations
 import typer
 
 from streambus_migrate._version import COMMIT, __version__
-from streambus_migrate.commands import acls, config, copy, cutover, schemas
+from streambus_migrate.commands import acls, config, connectors, copy, cutover, schemas
 
 app = typer.Typer(
     name="migrate",
@@ -20,6 +20,7 @@ app = typer.Typer(
 )
 for command in (
     config.config,
+    connectors.connectors,
     copy.plan,
     copy.topics,
     copy.copy,

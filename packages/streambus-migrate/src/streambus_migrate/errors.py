@@ -180,3 +180,13 @@ class RegistryError(MigrateError):
         self.problem = problem
         self.exit_code = exit_code
         super().__init__(f"schema registry {name} {problem}")
+
+
+class WorkerError(MigrateError):
+    """A Kafka Connect worker does not respond, or rejects a request. Nothing was changed there."""
+
+    def __init__(self, name: str, problem: str, exit_code: int) -> None:
+        self.name = name
+        self.problem = problem
+        self.exit_code = exit_code
+        super().__init__(f"Kafka Connect worker {name} {problem}")

@@ -31,6 +31,15 @@ if TYPE_CHECKING:
 
     from streambus_migrate.config.conversion import Conversion
 
+ReportFormat = Annotated[
+    OutputFormat,
+    typer.Option(
+        *("-o", "--output-format"),
+        metavar="table|json|jsonl",
+        help="The format of the report.",
+    ),
+]
+
 
 class Kind(enum.StrEnum):
     """The kind of component that a file configures."""
@@ -50,14 +59,7 @@ def config(
             help="The kind of the files, if their keys are ambiguous.",
         ),
     ] = None,
-    output_format: Annotated[
-        OutputFormat,
-        typer.Option(
-            *("-o", "--output-format"),
-            metavar="table|json|jsonl",
-            help="The format of the report.",
-        ),
-    ] = OutputFormat.TABLE,
+    output_format: ReportFormat = OutputFormat.TABLE,
     output: Annotated[
         str | None,
         typer.Option(
@@ -132,9 +134,7 @@ def _run(
         table = TABLES[kind] if kind and not is_strimzi else detect_table(where, section)
         results.append((path, check_requirements(section, convert(section, table))))
     if output is not None:
-        if output in set(OutputFormat):
-            problem = f"--output names a file; to show the report as {output}: -o {output}"
-            raise OutputError(output, problem, EXIT_USAGE)
+        check_output_name(output)
         if len(results) != 1:
             problem = f"can hold one configuration, but there are {len(results)}; split them"
             if results and (name := results[0][1].name):
@@ -142,10 +142,17 @@ def _run(
                 problem += f", or choose one with {flag}"
             raise OutputError(output, problem, EXIT_USAGE)
         write_atomically(output, as_toml(*results[0]), overwrite=overwrite)
-    _show(results, output_format)
+    show(results, output_format)
     for path, conversion in results:
         _warn(f"{path} {conversion.name}".strip() + f": {summary(conversion)}")
     return all(conversion.complete for _, conversion in results)
+
+
+def check_output_name(output: str | None) -> None:
+    """Raise `OutputError` if ``--output`` was mistaken for ``-o``."""
+    if output and output in set(OutputFormat):
+        problem = f"--output names a file; to show the report as {output}: -o {output}"
+        raise OutputError(output, problem, EXIT_USAGE)
 
 
 def _is_named(title: str, wanted: str) -> bool:
@@ -159,7 +166,8 @@ def _warn(message: str) -> None:
     print_message(printable(message))
 
 
-def _show(results: Sequence[tuple[str, Conversion]], output_format: OutputFormat) -> None:
+def show(results: Sequence[tuple[str, Conversion]], output_format: OutputFormat) -> None:
+    """Print the outcome for each key."""
     from streambus_migrate.config import report
 
     if output_format is OutputFormat.JSON:

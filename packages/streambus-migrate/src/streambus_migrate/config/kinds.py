@@ -47,6 +47,8 @@ def detect_table(path: str, section: Section) -> Table:
         return TABLES[section.kind]
     if program := other_program(section):
         problem = f"configures {program}; to convert its Kafka keys anyway, specify --kind"
+        if program == "Kafka Connect":
+            problem += "; `streambus migrate connectors` converts connectors"
         raise NotPropertiesError(path, problem)
     keys = {entry.key.removeprefix(BYTE_ORDER_MARK) for entry in section.entries}
     known = {kind: sum(key in table.rules for key in keys) for kind, table in TABLES.items()}

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from streambus_migrate.config.properties import Entry, Note, Section
 from streambus_migrate.config.rules import Disposition
-from streambus_migrate.config.topic_keys import NO_TIERING
+from streambus_migrate.config.topic_keys import START_TIERING
 from streambus_migrate.config.yaml_file import is_null, kafka_text, line_of, text_of
 from streambus_migrate.errors import NotPropertiesError
 
@@ -46,7 +46,7 @@ _NOT_SUPPORTED = {
     "clusterCa clientsCa": "certificates are not carried over: see `streambus security init`",
     "rack": "the rack comes from a node's label; set rack for each broker",
     "quotas": "quotas are set on the running cluster: `streambus quota`",
-    "tieredStorage": NO_TIERING,
+    "tieredStorage": START_TIERING,
     "cruiseControl": "Cruise Control's goals are not carried over: see `streambus cluster`",
 }
 _FIELDS = {

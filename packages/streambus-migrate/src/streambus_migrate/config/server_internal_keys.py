@@ -14,8 +14,9 @@ from streambus_migrate.config.topic_keys import (
     ENGINE_FILES,
     INT64_MAX,
     NO_FLUSH_INTERVAL,
-    NO_TIERING,
+    NO_TIER_PLUGINS,
     NO_TIMESTAMP_LIMITS,
+    START_TIERING,
 )
 from streambus_migrate.config.values import integer, minutes, seconds
 
@@ -63,9 +64,9 @@ def _log_files() -> Rows:
         log.message.timestamp.after.max.ms""",
         harmless=[str(INT64_MAX)],
     )
-    yield from not_supported(NO_TIERING, "remote.log.storage.system.enable", harmless=["false"])
-    yield from not_supported(
-        NO_TIERING,
+    yield from not_supported(START_TIERING, "remote.log.storage.system.enable", harmless=["false"])
+    yield from not_needed(
+        NO_TIER_PLUGINS,
         """remote.log.storage.manager.impl.prefix remote.log.metadata.manager.impl.prefix
         remote.log.storage.manager.class.name remote.log.storage.manager.class.path
         remote.log.metadata.manager.class.name remote.log.metadata.manager.class.path

@@ -25,7 +25,12 @@ from streambus_migrate.config.server_conversions import (
 from streambus_migrate.config.server_internal_keys import internal_rows
 from streambus_migrate.config.server_listeners import listener_rows, unsafe_settings
 from streambus_migrate.config.server_security_keys import security_rows
-from streambus_migrate.config.topic_keys import INT64_MAX, REPLICA_COUNT, definition_rows
+from streambus_migrate.config.topic_keys import (
+    INT64_MAX,
+    REPLICA_COUNT,
+    START_TIERING,
+    definition_rows,
+)
 from streambus_migrate.config.values import boolean, hours, integer, minutes, text
 from streambus_protocol.kafka.settings import DEFINITIONS, TOPIC_DEFINITIONS
 
@@ -74,8 +79,8 @@ UNSUPPORTED_PREFIXES = {
     "confluent.": "belongs to Confluent Platform, not to Kafka",
     "config.providers": "config providers are not supported; write the values into the file",
     "metrics.context.": "metrics carry the labels that Prometheus gives them",
-    "rsm.config.": "this version has no tiered storage",
-    "rlmm.config.": "this version has no tiered storage",
+    "rsm.config.": START_TIERING,
+    "rlmm.config.": START_TIERING,
     "kafka.metrics.": "metrics are at /metrics, for Prometheus to scrape",
 }
 

@@ -53,7 +53,7 @@ def read_sections(path: str, content: bytes, warn: Callable[[str], None]) -> lis
     found = detect_format(path, content)
     if found is Format.YAML:
         try:
-            return _Documents(YamlFile(path, _decode(path, content))).read(warn)
+            return _Documents(YamlFile(path, decode(path, content))).read(warn)
         except RecursionError:
             raise NotPropertiesError(path, "is nested too deeply") from None
     if found is Format.STARTUP_LOG and (logged := properties.parse_log(content)):
@@ -61,13 +61,14 @@ def read_sections(path: str, content: bytes, warn: Callable[[str], None]) -> lis
     if len(content) > properties.FILE_BYTES_MAX:
         raise NotPropertiesError(path, f"is larger than {properties.FILE_BYTES_MAX // 1024} KiB")
     if found is Format.VARIABLES:
-        return [variables.read_env_file(_decode(path, content))]
+        return [variables.read_env_file(decode(path, content))]
     if found is Format.PROPERTIES:
         return properties.parse(path, content)
     raise NotPropertiesError(path, f"is {found}; {_SUPPORTED}")
 
 
-def _decode(path: str, content: bytes) -> str:
+def decode(path: str, content: bytes) -> str:
+    """Decode a file's text, with LF line ends; raise `NotPropertiesError` if it is not text."""
     try:
         return decode_text(b"".join(with_lf((content,))), path)
     except InputError as exc:

@@ -35,6 +35,7 @@ _ATTEMPTS, _BACKOFF_S = 10, 0.3
 _INHERITED_SETTINGS = {
     "retention.ms", "retention.bytes", "cleanup.policy", "delete.retention.ms",
     "min.compaction.lag.ms", "max.message.bytes", "message.timestamp.type",
+    "local.retention.ms", "local.retention.bytes",
 }  # fmt: skip
 """The settings that decide which records a topic accepts and retains."""
 _TIMESTAMP_DEFAULTS = {

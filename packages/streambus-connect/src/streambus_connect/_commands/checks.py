@@ -1,0 +1,198 @@
+"""``streambus connect check``. A failed step is a finding, and the other steps still run."""
+
+from __future__ import annotations
+
+import re
+import shlex
+from contextlib import contextmanager, suppress
+from dataclasses import replace
+from fnmatch import fnmatchcase
+from textwrap import indent
+from typing import TYPE_CHECKING, Any
+
+from streambus_client.errors import NotAllowedError
+from streambus_connect._commands.output import CHECK_FAILED, DEFAULT_BROKERS, USAGE, Output
+from streambus_connect._config.options import SourceOptions, is_topic_name
+from streambus_connect._plugin import Finding, Position, Sink, Source
+from streambus_connect._runtime.checkpoints import checkpoint_topic, stored_position
+from streambus_connect._runtime.cluster import retained_offsets
+from streambus_connect._runtime.destination import gap_error, verify_positions
+from streambus_connect._runtime.progress import group_offsets, input_topics
+from streambus_connect._runtime.record_sink import begun_partitions
+from streambus_connect._runtime.status import STATUS_TOPIC
+from streambus_connect.errors import ConfigError, GapError, OutageError
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from streambus_client import RecordColumns, TopicPartition
+    from streambus_connect._commands.session import Session
+    from streambus_connect._config.file import Section
+    from streambus_connect._runtime.task import Task
+
+_SAMPLE_OFFSETS, _SAMPLE_PARTITIONS = 20, 3
+
+
+def check_connectors(session: Session, output: Output) -> int:
+    """Print the findings of all connectors, and return the exit code."""
+    rows, lines, code = [], [], 0
+    planned: set[str] = set()
+    for section in sorted(session.sections, key=lambda each: each.kind == "sink"):
+        try:
+            with session.task(section) as task:
+                findings = _Check(task, planned).run()
+        except ConfigError as error:
+            findings, code = list(_invalid_settings(session, section, error)), USAGE
+        for problem, remedy, is_error in findings:
+            level = "error" if is_error else "warning"
+            rows.append(
+                {"name": section.name, "level": level, "problem": problem, "remedy": remedy}
+            )
+            lines.append(f"{section.name}: {level}: {problem}\n{indent(remedy, '    ')}".rstrip())
+        if any(each.is_error for each in findings):
+            code = code or CHECK_FAILED
+        else:
+            lines.append(f"{section.name}: ok")
+    output.write(rows, lines)
+    return code
+
+
+def _invalid_settings(session: Session, section: Section, error: ConfigError) -> Iterator[Finding]:
+    """Validation stops at the first invalid key, so repeat it without that key."""
+    seen = set()
+    while (key := error.key.removeprefix(f"{section}.")) not in seen:
+        yield Finding(str(error), "")
+        seen.add(key)
+        rest = {name: value for name, value in section.table.items() if name not in seen}
+        try:
+            with session.task(replace(section, table=rest)):
+                return
+        except ConfigError as following:
+            error = following
+
+
+class _Check:
+    def __init__(self, task: Task, planned: set[str]) -> None:
+        self._planned = planned  # the topics that the connectors checked so far will write
+        self._task = task
+        self._findings: list[Finding] = []
+        self._topics: set[str] | None = None  # None if the brokers are unavailable
+        brokers = task.cluster.brokers
+        self._brokers = "" if brokers == DEFAULT_BROKERS else f" -b {shlex.quote(brokers)}"
+
+    def run(self) -> list[Finding]:
+        task, options = self._task, self._task.connector.options
+        with self._step("check --brokers and STREAMBUS_PROFILE"):
+            self._topics = {each.name for each in task.admin.list_topics()}
+        self._needs("join", task.connector.group)
+        self._writes(STATUS_TOPIC)
+        if not issubclass(task.connector.plugin, Sink):
+            self._needs("read", checkpoint_topic(task.connector.name))
+            self._writes(checkpoint_topic(task.connector.name))
+        if options.dead_letters is not None:
+            self._writes(options.dead_letters)
+        with self._step(), task.plugin() as plugin:
+            if isinstance(options, SourceOptions):
+                self._source(plugin, options)
+            else:
+                self._sink(plugin)
+        self._findings += [Finding(each, "", False) for each in task.context.warnings]
+        return [
+            Finding(task.display(problem), task.display(remedy), is_error)
+            for problem, remedy, is_error in dict.fromkeys(self._findings)
+        ]
+
+    @contextmanager
+    def _step(self, remedy: str = "") -> Iterator[None]:
+        try:
+            yield
+        except KeyboardInterrupt:
+            raise
+        except BaseException as error:  # noqa: BLE001 - also a panic in a native library
+            problem = self._task.describe(error)
+            detail = error.detail if isinstance(error, NotAllowedError) else ""
+            grant = re.match(r"(.*): `(streambus grant .*)`", detail)
+            if grant:
+                problem, remedy = grant[1], grant[2] + self._brokers
+                if any(each.remedy == remedy for each in self._findings):
+                    return
+            self._findings.append(Finding(problem, remedy))
+
+    def _needs(self, operation: Any, name: str) -> None:
+        if self._topics is not None:
+            with self._step():
+                self._task.admin.check_permission(operation, name)
+
+    def _writes(self, topic: str, **options: Any) -> None:
+        self._needs("write", topic)
+        if is_topic_name(topic):
+            self._planned.add(topic)
+        if self._topics is None or topic in self._topics:
+            return
+        if "*" in topic:
+            self._needs("create", topic)
+            return
+        with self._step():
+            self._task.admin.create_topic(topic, if_not_exists=True, validate_only=True, **options)
+
+    def _source(self, source: Source, options: SourceOptions) -> None:
+        with suppress(OutageError):  # the plugin's check reports it, with a remedy
+            for topic in source.topics():
+                self._writes(
+                    options.renamed(topic),
+                    partitions=options.partitions,
+                    replication_factor=options.replication_factor,
+                    config=options.topic_config,
+                )
+        position, is_known = None, False
+        if self._topics is not None:
+            with self._step():
+                position, is_known = stored_position(self._task), True
+        for each in source.check(position):
+            if is_known or "connect reset" not in each.problem + each.remedy:  # it could lose data
+                self._findings.append(each)
+
+    def _sink(self, sink: Any) -> None:
+        task = self._task
+        retained: dict[TopicPartition, range] = {}
+        samples: list[RecordColumns] = []
+        for topic in task.context.topics:
+            self._needs("read", topic)
+        if self._topics is not None:
+            topics, missing = input_topics(task)
+            for name in missing:
+                if any(fnmatchcase(each, name) for each in self._planned):
+                    continue  # a topic created by hand would lack the source's settings
+                create = "" if "*" in name else f"streambus topic create {name}{self._brokers}"
+                problem = f"no topic matches {name}; the sink waits until a source creates one"
+                self._findings.append(Finding(problem, create, is_error=False))
+            for topic in topics:
+                with self._step():
+                    retained |= (offsets := retained_offsets(task.admin, topic))
+                    largest = sorted(offsets, key=lambda x: -len(retained[x]))[:_SAMPLE_PARTITIONS]
+                    samples += task.cluster.read(
+                        {x: offsets[x][-_SAMPLE_OFFSETS:] for x in largest}
+                    )
+        with self._step():
+            self._findings.extend(sink.check(samples))
+        if retained:
+            self._positions(sink, list(retained))
+
+    def _positions(self, sink: Any, partitions: list[TopicPartition]) -> None:
+        task = self._task
+        offsets = group_offsets(task)
+        positions = {where: Position(offsets[where]) for where in partitions if where in offsets}
+        if isinstance(sink, Sink):
+            positions.update(sink.positions(partitions))
+        elif checkpoint_topic(task.connector.name) in (self._topics or ()):
+            begun = begun_partitions(task, partitions)
+            for where in partitions:
+                if where not in offsets and where in begun:
+                    error = gap_error(task, f"the group has lost its offset of {where}", where)
+                    self._findings.append(Finding(str(error), ""))
+        with suppress(GapError):  # it names only the first gap
+            verify_positions(task, positions)
+            return
+        for where, position in positions.items():
+            with self._step():
+                verify_positions(task, {where: position})

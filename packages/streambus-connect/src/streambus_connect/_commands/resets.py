@@ -1,0 +1,161 @@
+"""``streambus connect reset``. It writes like a task, so a task that starts meanwhile is fenced."""
+
+from __future__ import annotations
+
+import re
+import sys
+import time
+from contextlib import closing
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any, Literal
+
+import typer
+
+from streambus_client import ClientError, Timestamp, TopicPartition
+from streambus_client.inputs.options import time_ms
+from streambus_connect._commands.output import PARTLY_DONE, Output, print_message, table
+from streambus_connect._commands.statuses import current_statuses, read_reports
+from streambus_connect._plugin import Position, Reset, Sink, Source
+from streambus_connect._runtime.checkpoints import Checkpoints, stored_position
+from streambus_connect._runtime.progress import group_offsets, input_topics
+from streambus_connect.errors import ConfigError, ConnectError, FatalError, OutageError
+
+if TYPE_CHECKING:
+    from streambus_connect._commands.session import Session
+    from streambus_connect._runtime.task import Task
+
+_Rows = list[dict[str, Any]]
+_ENDS: dict[str, Literal["earliest", "latest"]] = {"earliest": "earliest", "latest": "latest"}
+_ENDS |= {"start": "earliest", "end": "latest"}  # as in `streambus group reset`
+_EFFECTS = {
+    "accept-gap": "The source continues without the data that is gone.",
+    "earliest": "The source starts over.",
+    "latest": "The source skips everything that it has not read.",
+    "snapshot": "The source copies the tables again when it next runs.",
+    "drop": "The source loses its slot, its position and all changes that it has not read.",
+}
+
+
+def _lines(rows: _Rows) -> list[str]:
+    """A source's position can be large, and only its plugin understands it."""
+    return [_EFFECTS[rows[0]["action"]]] if "action" in rows[0] else table(rows)
+
+
+def _require_stopped(session: Session) -> set[str]:
+    """Return the owners of failed tasks. An empty group is no proof: a retrying task leaves it."""
+    statuses = current_statuses(session, session.sections[0], read_reports(session))
+    for each in statuses:
+        if each.state not in ("stopped", "failed", "lost"):
+            where = each.owner or "an unknown host"
+            raise FatalError(f"{each.name} is {each.state} on {where}; stop it first")
+    return {each.owner for each in statuses if each.state == "failed"}
+
+
+@dataclass(frozen=True)
+class ResetCommand:
+    """The command's options. Without ``to``, ``snapshot`` or ``gap``, it drops the slot."""
+
+    to: str | None
+    topics: list[str]
+    snapshot: bool
+    gap: bool
+    tables: list[str]
+    yes: bool
+    dry_run: bool
+
+    def run(self, session: Session, output: Output) -> None:
+        """Reset the session's only connector."""
+        [section] = session.sections
+        with session.task(section) as task:
+            owners = _require_stopped(session)
+            try:
+                with task.plugin() as plugin:
+                    reset = self._source if section.kind == "source" else self._sink
+                    rows = reset(session, task, plugin)
+            except (ConnectError, ClientError, typer.BadParameter, typer.Exit):
+                raise
+            except Exception as error:  # noqa: BLE001 - a plugin can raise anything
+                raise OutageError(task.describe(error)) from None
+        output.write(rows, _lines(rows))
+        print_message("nothing was changed" if self.dry_run else f"{section.name} was reset")
+        for owner in () if self.dry_run else owners:
+            host, _, pid = owner.rpartition(":")
+            if pid.isdecimal():
+                print_message(f"to resume it, run `kill -HUP {pid}` on the host {host!r}")
+
+    def _confirm(self, session: Session, rows: _Rows) -> bool:
+        if not (self.yes or self.dry_run):
+            if not sys.stdin.isatty():
+                raise typer.BadParameter("cannot prompt: stdin is not a terminal; pass --yes")
+            print(*_lines(rows), sep="\n")
+            print("Records may be skipped or repeated. Reset? [y/N]: ", end="")
+            if sys.stdin.readline().strip().lower() not in ("y", "yes"):
+                raise typer.Exit(1)
+            _require_stopped(session)
+        return not self.dry_run
+
+    def _source(self, session: Session, task: Task, source: Source) -> _Rows:
+        if self.topics or (self.to is not None and self.to not in _ENDS):
+            raise typer.BadParameter("a source takes only --to earliest or latest, and no --topic")
+        other: Literal["snapshot", "drop"] = "snapshot" if self.snapshot else "drop"
+        request = Reset(_ENDS[self.to] if self.to else other, tuple(self.tables))
+        if self.gap:
+            request = Reset("accept-gap")
+        row = {"action": request.action, "before": stored_position(task)}
+        if request.action == "drop" and source.retained_bytes() is None:
+            print_message("warning: found no slot that retains WAL for this source")
+        if not self._confirm(session, [row]):
+            print_message("a dry run does not test whether the source accepts this action")
+            return [row]
+        with task.cluster.producer() as producer, closing(Checkpoints(task, producer)) as stored:
+            deadline = time.monotonic() + task.cluster.timeout_s
+            while not stored.poll():
+                if time.monotonic() > deadline:
+                    raise OutageError("cannot become the source's owner; nothing was changed")
+            position = stored.position()
+            with stored.commit(position):  # prove the grants before the external system changes
+                pass
+            position = source.reset(position, request)
+            with stored.commit(position):
+                pass
+        return [row | {"after": position}]
+
+    def _sink(self, session: Session, task: Task, sink: Any) -> _Rows:
+        offsets, before = self._offsets(task), group_offsets(task)
+        task.admin.reset_group(task.connector.group, offsets, validate_only=True)
+        old = sink.positions(list(offsets)) if isinstance(sink, Sink) else {}
+        before |= {where: each.offset for where, each in old.items()}
+        rows = [{**x._asdict(), "before": before.get(x), "after": offsets[x]} for x in offsets]
+        if self._confirm(session, rows):
+            if isinstance(sink, Sink):
+                sink.reset(old, {where: Position(offset) for where, offset in offsets.items()})
+            try:
+                task.admin.reset_group(task.connector.group, offsets)
+            except ClientError as error:
+                print_message(f"the group's offsets were not reset: {error}; repeat the command")
+                raise typer.Exit(PARTLY_DONE) from None
+        return rows
+
+    def _offsets(self, task: Task) -> dict[TopicPartition, int]:
+        to = self.to or ""
+        if to not in _ENDS and not re.fullmatch(r"[0-9]{1,19}|@.*", to):
+            raise typer.BadParameter("a sink takes --to earliest, latest, an offset or @TIME")
+        at = Timestamp(time_ms(to[1:], "--to")) if to.startswith("@") else None
+        offsets, unmatched = {}, set(self.topics)
+        for topic in input_topics(task)[0]:
+            for each in task.admin.offsets(topic, time=at):
+                names = {topic, f"{topic}:{each.partition}"}
+                if self.topics and names.isdisjoint(self.topics):
+                    continue
+                unmatched -= names
+                where = TopicPartition(topic, each.partition)
+                offset = int(to) if to.isdigit() else getattr(each, _ENDS.get(to, "at_time"))
+                if not each.earliest <= offset <= each.latest:
+                    raise ConfigError(
+                        "--to", f"must be {each.earliest} to {each.latest} in {where}"
+                    )
+                offsets[where] = offset
+        if unmatched or not offsets:
+            missing = ", ".join(sorted(unmatched or task.context.topics))
+            raise ConfigError(missing, "is not an existing topic or partition of this sink")
+        return offsets

@@ -1,0 +1,104 @@
+"""``streambus connect status``: the tasks' last reports, verified against their groups."""
+
+from __future__ import annotations
+
+import time
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any
+
+import msgspec
+from msgspec.structs import replace
+
+from streambus_client.errors import GroupNotFoundError, TopicNotFoundError
+from streambus_connect._commands.output import Output, table
+from streambus_connect._runtime.cluster import retained_offsets
+from streambus_connect._runtime.progress import NO_TOPIC, measure
+from streambus_connect._runtime.status import LOST_AFTER_S, STATUS_TOPIC, Status, describe_snapshot
+from streambus_connect.errors import ConfigError
+
+if TYPE_CHECKING:
+    from streambus_connect._commands.session import Session
+    from streambus_connect._config.file import Section
+
+
+def read_reports(session: Session) -> list[Status]:
+    """The last report of every task, the oldest first. Other records are ignored."""
+    values: dict[bytes | None, bytes | None] = {}
+    with suppress(TopicNotFoundError):
+        for batch in session.cluster.read(retained_offsets(session.admin, STATUS_TOPIC)):
+            values.update(zip(batch.keys, batch.values, strict=True))
+    reports = []
+    for value in values.values():
+        with suppress(msgspec.DecodeError, UnicodeError, RecursionError):
+            reports.append(msgspec.json.decode(value or b"", type=Status))
+    return sorted(reports, key=lambda each: each.time_ms)
+
+
+def current_statuses(session: Session, section: Section, reports: list[Status]) -> list[Status]:
+    """A connector's live tasks, or else its last one."""
+    members = set()
+    with suppress(GroupNotFoundError):
+        group = session.admin.describe_group(f"connect-{section.name}")
+        members = {each.client_id for each in group.members}
+    live, last = [], Status(name=section.name, kind=section.kind, state="stopped")
+    for each in reports:
+        if each.name != section.name:
+            continue
+        is_recent = each.time_ms > (time.time() - LOST_AFTER_S) * 1000
+        needs_no_group = each.state in ("starting", "retrying", "stalled", "failed")
+        if each.client_id in members or (is_recent and needs_no_group):
+            live.append(each)
+        last = each if each.state == "stopped" else replace(each, state="lost", snapshot=None)
+    if members and not live:
+        warning = f"its group has members that have published no status: {', '.join(members)}"
+        return [Status(name=section.name, kind=section.kind, warnings=(warning,))]
+    return sorted(live, key=lambda each: (each.owner, each.task)) or [last]
+
+
+def _measure(session: Session, section: Section) -> Status | ConfigError:
+    """Measure the lag and the retained WAL now: they also grow while nothing runs."""
+    try:
+        with session.task(section) as task:
+            measure(task)
+            return task.report()
+    except ConfigError as error:
+        return error
+
+
+def _updated(status: Status, now: Status | ConfigError) -> Status:
+    if isinstance(now, ConfigError):
+        now = replace(status, warnings=(f"the figures are from the last report: {now}",))
+    status.type, status.lag = now.type, now.lag
+    reported = (text for text in status.warnings if not text.startswith(NO_TOPIC))
+    status.warnings = tuple(dict.fromkeys((*reported, *now.warnings)))
+    if now.retained_bytes is not None or status.state in ("stopped", "lost"):
+        status.retained_bytes = now.retained_bytes
+    return status
+
+
+def _row(status: Status) -> dict[str, Any]:
+    names = ("name", "type", "task", "state", "owner", "records", "dead_letters", "lag")
+    size = status.retained_bytes
+    wal = None if size is None else f"{size // 2**20:,} MiB"
+    return {name: getattr(status, name) for name in names} | {"retained_wal": wal}
+
+
+def show_statuses(session: Session, output: Output) -> None:
+    """Print a row for each task, and then the snapshots, warnings and errors."""
+    session.admin.list_topics()  # without brokers, fail after one timeout
+    measured = [(each, _measure(session, each)) for each in session.sections]
+    reports, notes = read_reports(session), []  # read them last, because measuring takes seconds
+    statuses = [
+        _updated(each, now)
+        for section, now in measured
+        for each in current_statuses(session, section, reports)
+    ]
+    for each in statuses:
+        if each.snapshot:
+            notes.append(f"{each.name}: {describe_snapshot(each.snapshot)}")
+        notes += [f"{each.name}: warning: {text}" for text in each.warnings]
+        if each.error:
+            age_s = max(int(time.time()) - (each.error_ms or each.time_ms) // 1000, 0)
+            notes.append(f"{each.name}: last error, {age_s:,} s ago: {each.error}")
+    lines = [*table(list(map(_row, statuses))), *dict.fromkeys(notes)]
+    output.write(msgspec.to_builtins(statuses), lines)

@@ -1,0 +1,210 @@
+"""Turns a section of the file into a validated connector: variables, plugin and settings."""
+
+from __future__ import annotations
+
+import inspect
+import os
+import pkgutil
+import re
+import shlex
+import sys
+from dataclasses import MISSING, dataclass, field, fields, is_dataclass
+from difflib import get_close_matches
+from importlib.metadata import entry_points
+from importlib.util import find_spec
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, get_type_hints
+
+import msgspec
+
+from streambus_client.errors import InputError
+from streambus_client.inputs.quantities import parse_duration_ms, parse_size
+from streambus_client.inputs.text import read_secret
+from streambus_connect._config.options import (
+    BatchSinkOptions,
+    Options,
+    RecordSinkOptions,
+    SinkOptions,
+    SourceOptions,
+)
+from streambus_connect._config.secrets import find_secrets, redact, without_names
+from streambus_connect._plugin import Context, RecordSink, Sink, Source
+from streambus_connect.errors import ConfigError
+
+if TYPE_CHECKING:
+    from streambus_client import Admin
+    from streambus_connect._config.file import Kind, Section
+
+_REFERENCE = re.compile(r"\$(\$?)\{([^}]*)\}")
+_LIBRARIES = {
+    "delta": "'deltalake>=1.7,<2' 'obstore>=0.8,<1' 'pyarrow>=21'",
+    "files": "'obstore>=0.8,<1' 'pyarrow>=21'",
+    "http": "'urllib3>=2.2,<3'",
+    "postgres": "'psycopg[binary]>=3.3,<4'",
+    "schedule": "'cronsim>=2.7,<3' 'tzdata>=2024.1'",
+    "sql": "'psycopg[binary]>=3.3.11,<4'",
+}
+"""The libraries of each extra. An index may have a foreign package under our own name."""
+_OPTIONS: dict[Kind, dict[type, type[Options]]] = {
+    "source": {Source: SourceOptions},
+    "sink": {Sink: BatchSinkOptions, RecordSink: RecordSinkOptions},
+}
+
+
+@dataclass(frozen=True)
+class _NoSettings:
+    """The settings of a plugin that declares none."""
+
+
+@dataclass(frozen=True, slots=True)
+class Connector:
+    """A validated connector. ``options`` are for the runtime, and ``settings`` for the plugin."""
+
+    section: Section
+    type_name: str
+    plugin: type[Any]
+    options: Options
+    settings: Any = field(repr=False)
+    secrets: frozenset[str] = field(repr=False)
+
+    @property
+    def name(self) -> str:
+        """The connector's name, unique in its cluster."""
+        return self.section.name
+
+    @property
+    def group(self) -> str:
+        """The consumer group, named as in Kafka Connect so that a sink keeps its offsets."""
+        return f"connect-{self.name}"
+
+    def context(self, admin: Admin) -> Context:
+        """Create a context for instances of the plugin."""
+        topics = self.options.topics if isinstance(self.options, SinkOptions) else ()
+        return Context(self.name, Path(self.section.folder), admin, topics)
+
+    def redact(self, text: str) -> str:
+        """Remove the connector's secrets from a text. All output must pass through here."""
+        return redact(text, self.secrets)
+
+
+def load_connector(section: Section) -> Connector:
+    """Import a section's plugin, and validate its settings.
+
+    Raises:
+        ConfigError: A setting is invalid, a variable is unset, or a library is missing.
+    """
+    secrets: set[str] = set()
+    try:
+        table = {key: _expand(key, each, section, secrets) for key, each in section.table.items()}
+        secrets.update(find_secrets("", table))
+        type_name = str(table.pop("type", ""))
+        plugin, options = _load_plugin(section, type_name)
+        settings = _settings_class(plugin)
+        known = {each.name: each for each in (*fields(options), *fields(settings)) if each.init}
+        for key, value in table.items():
+            if key not in known:
+                near = get_close_matches(key, known, n=1)
+                advice = f"did you mean {near[0]}?" if near else f"use {', '.join(sorted(known))}"
+                raise ConfigError(key, f"is not a setting of {type_name}; {advice}")
+            secrets.update(find_secrets(key, value, is_secret=not known[key].repr))
+        secrets = without_names(secrets, section.name, table)
+        built = _build(options, table), _build(settings, table)
+        return Connector(section, type_name, plugin, *built, frozenset(secrets))
+    except ConfigError as error:
+        raise ConfigError(f"{section}.{error.key}", redact(error.problem, secrets)) from None
+    except Exception as error:  # noqa: BLE001 - from the plugin's module or its `__post_init__`
+        problem = f"is invalid: {type(error).__name__}: {error}"
+        raise ConfigError(str(section), redact(problem, secrets)) from None
+
+
+def _expand(key: str, value: Any, section: Section, secrets: set[str]) -> Any:
+    """Replace ``${VARIABLE}`` and ``${file:PATH}``. ``$${`` is a literal ``${``."""
+
+    def resolve(match: re.Match[str]) -> str:
+        is_escaped, name = match.groups()
+        if is_escaped:
+            return match[0][1:]
+        if is_file := name.startswith("file:"):
+            try:
+                text = read_secret(section.folder / Path(name.removeprefix("file:")).expanduser())
+            except (OSError, InputError) as error:
+                raise ConfigError(key, f"refers to an unreadable file: {error}") from error
+        elif not re.fullmatch(r"[\w.-]+", name):  # a shell's default value may be a secret
+            raise ConfigError(key, "has an invalid reference; use ${VARIABLE} or ${file:PATH}")
+        elif not (text := os.environ.get(name, "")):
+            raise ConfigError(key, f"needs the environment variable {name}; set it")
+        secrets.update(find_secrets(name, text, is_secret=is_file))
+        return text
+
+    if isinstance(value, dict):
+        return {name: _expand(key, each, section, secrets) for name, each in value.items()}
+    if isinstance(value, list):
+        return [_expand(key, each, section, secrets) for each in value]
+    return _REFERENCE.sub(resolve, value) if isinstance(value, str) else value
+
+
+def _load_plugin(section: Section, name: str) -> tuple[type, type[Options]]:
+    installed = {each.name: each.value for each in entry_points(group=f"streambus.{section.kind}s")}
+    if name not in installed:
+        if ":" not in name:
+            raise ConfigError("type", f"must be {', '.join(sorted(installed))} or module:Class")
+        if section.folder not in sys.path:
+            sys.path.append(section.folder)
+    target = installed.get(name, name)
+    try:
+        plugin = pkgutil.resolve_name(target)
+    except (ImportError, AttributeError) as error:
+        needs = _LIBRARIES.get(name)
+        python = shlex.quote(sys.executable)  # `pip` may belong to another environment
+        install = f"{python} -m pip install" if find_spec("pip") else f"uv pip install -p {python}"
+        remedy = f"run `{install} {needs}`" if needs else "check its installation"
+        raise ConfigError("type", f"cannot be loaded: {error}; {remedy}") from error
+    for base, options in _OPTIONS[section.kind].items():
+        if isinstance(plugin, type) and issubclass(plugin, base):
+            if missing := getattr(plugin, "__abstractmethods__", ()):
+                raise ConfigError("type", f"lacks the methods {', '.join(sorted(missing))}")
+            for method in dir(base):  # its call would return at once, and look like a success
+                if inspect.iscoroutinefunction(getattr(plugin, method)):
+                    raise ConfigError("type", f"has `async def {method}`; use a plain `def`")
+            return plugin, options
+    bases = " or ".join(each.__name__ for each in _OPTIONS[section.kind])
+    raise ConfigError("type", f"must name a subclass of {bases}")
+
+
+def _settings_class(plugin: type) -> Any:
+    """Resolve only the annotation of ``settings``; others may name types that are not imported."""
+    owner = next(each for each in plugin.__mro__ if "settings" in inspect.get_annotations(each))
+    declared = inspect.get_annotations(owner)["settings"]
+    if isinstance(declared, str):
+        declared = vars(owner).get(declared) or pkgutil.resolve_name(
+            f"{owner.__module__}:{declared}"
+        )
+    if declared is not Any and not is_dataclass(declared):
+        raise ConfigError("type", "must annotate its attribute `settings` with a dataclass")
+    return _NoSettings if declared is Any else declared
+
+
+def _build(kind: Any, table: dict[str, Any]) -> Any:
+    """Create a dataclass from its keys of a table. Durations and sizes may have units."""
+    hints, values = get_type_hints(kind, include_extras=True), {}
+    for each in fields(kind):
+        key = each.name
+        if key not in table:
+            if each.init and each.default is MISSING and each.default_factory is MISSING:
+                raise ConfigError(key, "is missing; add it")
+            continue
+        value = table[key]
+        try:
+            if isinstance(value, str) and (unit := re.search(r"_(ms|bytes)(_max)?$", key)):
+                value = parse_duration_ms(value) if unit[1] == "ms" else parse_size(value)
+            values[key] = _convert(value, hints[key])
+        except (msgspec.ValidationError, InputError) as error:
+            choices = getattr(msgspec.inspect.type_info(hints[key]), "values", ())
+            advice = f"use {', '.join(map(str, choices))}" if choices else error
+            raise ConfigError(key, f"is invalid: {advice}") from error
+    return kind(**values)
+
+
+def _convert(value: Any, hint: Any) -> Any:
+    """Not strict, because a variable supplies a number as text."""
+    return msgspec.convert(value, hint, strict=False, dec_hook=lambda kind, text: kind(text))

@@ -1,0 +1,1 @@
+"""The `delta` sink: Delta Lake tables in a folder or an object store."""

@@ -1,0 +1,84 @@
+"""Turns a topic's changes into the source and the clauses of one MERGE."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+import pyarrow as pa
+
+from streambus_connect._lake.tables import to_tables
+from streambus_connect._rows.changes import Change, Effect, merge, refuse
+from streambus_connect.errors import InvalidRecordError
+
+if TYPE_CHECKING:
+    from deltalake import CommitProperties, DeltaTable
+
+
+def reduce_changes(
+    changes: list[Change], key: tuple[str, ...], schema: Any
+) -> tuple[Any, list[Effect]]:
+    """Return a table with a row for each effect. Rows without effects are only appended.
+
+    Raises:
+        InvalidRecordError: Records are invalid. If it names none, the changes need several
+            commits, which the runtime's bisection provides.
+    """
+    if not key:
+        keys = {tuple(each.key) if isinstance(each.key, dict) else () for each in changes}
+        if len(keys) > 1:
+            raise InvalidRecordError("the key columns have changed")
+        key = min(keys, default=())
+    written = [(each.origin, each.row) for each in changes if each.row is not None]
+    if not key:
+        reason = 'the change has no key; name unique columns, as in key = ["id"]'
+        refuse({each.origin: reason for each in changes if each.op not in ("c", "r")})
+        return to_tables([written], list, schema)[1][0], []
+    effects = merge(changes, key)
+    schema = [each.with_nullable(True) for each in schema]  # a delete has only its key
+    try:
+        _, [rows] = to_tables(
+            [[(each.origin, each.row or each.key) for each in effects]], list, schema
+        )
+    except InvalidRecordError:
+        to_tables([written], list, schema)  # the value may stem from a key's earlier change
+        raise
+    if any(name.startswith("__delta_rs_") for name in rows.column_names[len(schema) :]):
+        raise InvalidRecordError("the library reserves names that begin with __delta_rs_")
+    if effects and len(set(map(repr, rows.select(key).to_pylist()))) < len(effects):
+        raise InvalidRecordError("one key has several spellings, such as 1.0 and 1.00")
+    return rows, effects
+
+
+def _quoted(name: str) -> str:
+    return "`" + name.replace("`", "``") + "`"
+
+
+def merge_into(
+    table: DeltaTable, rows: Any, effects: list[Effect], properties: CommitProperties
+) -> None:
+    """Apply the effects. The library commits nothing if they change no row."""
+    source = {
+        "deletes": pa.array([each.row is None for each in effects]),
+        "inserts": pa.array([each.row is not None and not each.is_partial for each in effects]),
+    }
+    inserted, updated, matches = {}, {}, []
+    for index, name in enumerate(rows.column_names):
+        column = _quoted(name)
+        source[f"c{index}"] = rows[index]
+        inserted[column] = updated[column] = f"s.c{index}"
+        if name in effects[0].key:
+            matches.append(f"t.{column} = s.c{index}")
+        if any(keeps := [not (each.deletes or name in (each.row or ())) for each in effects]):
+            source[f"keeps{index}"] = pa.array(keeps)
+            updated[column] = f"CASE WHEN s.keeps{index} THEN t.{column} ELSE s.c{index} END"
+    # Without streaming, the library skips the files outside the range of the source's keys.
+    merger = table.merge(
+        pa.table(source),
+        " AND ".join(matches),
+        "s",
+        "t",
+        streamed_exec=False,
+        commit_properties=properties,
+    )
+    merger.when_matched_delete("s.deletes").when_matched_update(updated)
+    merger.when_not_matched_insert(inserted, "s.inserts").execute()

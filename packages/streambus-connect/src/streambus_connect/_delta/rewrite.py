@@ -1,0 +1,72 @@
+"""Widens columns by rewriting a table, since the library cannot change a type in place."""
+
+from __future__ import annotations
+
+import json
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any
+
+import pyarrow as pa
+from deltalake import CommitProperties, DeltaTable, write_deltalake
+
+from streambus_connect._lake.columns import MisfitError, to_column
+from streambus_connect._lake.scalars import NOT_FINITE, Mark, mark_of
+from streambus_connect._rows.changes import to_json
+from streambus_connect._rows.reader import from_json
+from streambus_connect.errors import InvalidRecordError
+
+
+def _original(value: Any, field: Any) -> Any:
+    """The JSON value that a stored value came from."""
+    if isinstance(value, dict):
+        return {each.name: _original(value[each.name], each) for each in field.type}
+    if isinstance(value, list) and pa.types.is_list(field.type):
+        return [_original(each, field.type.value_field) for each in value]
+    if isinstance(value, float) and (text := json.dumps(value)) in NOT_FINITE:
+        return text
+    is_json = isinstance(value, str) and mark_of(field) == Mark.JSON
+    return from_json(value if is_json else to_json(value))
+
+
+def _widen(batch: Any, stored: Any, field: Any) -> Any:
+    if field.name not in stored.names:
+        return pa.nulls(len(batch), field.type)
+    old, array = stored.field(field.name), batch[field.name]
+    if old.equals(field, check_metadata=True) or not (mark_of(field) or field.type.num_fields):
+        return array.cast(field.type)
+    values = [_original(each, old) for each in array.to_pylist()]
+    widened, array = to_column(values, field, (field.name,))
+    if widened != field:
+        raise MisfitError((field.name,), f"needs the type {widened.type}")
+    return array
+
+
+def rewrite(delta: DeltaTable, schema: Any, names: list[str], properties: CommitProperties) -> None:
+    """Give all rows a schema in which the named columns are wider, in one commit.
+
+    Raises:
+        InvalidRecordError: A stored value would change, or the table is append-only.
+    """
+    if delta.metadata().configuration.get("delta.appendOnly") == "true":
+        raise InvalidRecordError(f"the column {names[0]} must widen, but the table is append-only")
+    stored = pa.schema(delta.schema().to_arrow())
+    try:
+        for batch in map(pa.record_batch, delta.scan()):
+            for name in names:
+                _widen(batch, stored, schema.field(name))
+    except MisfitError as error:
+        raise InvalidRecordError(f"a column must widen, but in a stored row {error}") from None
+    batches = (
+        pa.record_batch([_widen(batch, stored, each) for each in schema], schema=schema)
+        for batch in map(pa.record_batch, delta.scan())
+    )
+    with ThreadPoolExecutor(1) as pool:  # the library cannot read on a thread that is writing
+        source = iter(lambda: pool.submit(next, batches, None).result(), None)
+        write_deltalake(
+            delta,
+            pa.RecordBatchReader.from_batches(schema, source),
+            mode="overwrite",
+            schema_mode="overwrite",
+            partition_by=delta.metadata().partition_columns,
+            commit_properties=properties,
+        )

@@ -1,0 +1,134 @@
+"""Appends records to a Delta table for each topic, or applies their changes to it."""
+
+from __future__ import annotations
+
+import re
+import time
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, Any
+
+import pyarrow as pa
+from deltalake.exceptions import CommitFailedError, DeltaError
+
+from streambus_connect._delta.merge import reduce_changes
+from streambus_connect._delta.table import Table
+from streambus_connect._lake.settings import DeltaSettings  # noqa: TC001 - the runtime reads it
+from streambus_connect._lake.sink import LakeSink, chunks_of
+from streambus_connect._lake.store import outage
+from streambus_connect._lake.tables import to_tables
+from streambus_connect.errors import ConfigError, ConflictError, InvalidRecordError
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from streambus_client import RecordColumns, TopicPartition
+    from streambus_connect._plugin import Context, Position, Positions
+    from streambus_connect._rows.changes import Effect
+
+_ATTEMPTS_MAX = 10
+_VIOLATION = re.compile(r"Invalid data found.*")
+
+
+class DeltaSink(LakeSink):
+    """Writes Delta Lake tables."""
+
+    settings: DeltaSettings
+
+    def __init__(self, settings: DeltaSettings, context: Context) -> None:
+        super().__init__(settings, context)
+        if "{topic}" not in settings.path and (context.topics[1:] or "*" in context.topics[0]):
+            path = settings.path.rstrip("/") + "/{topic}"
+            raise ConfigError("path", f'needs a table for each topic; set path = "{path}"')
+        self._tables: dict[str, Table] = {}
+        self._periods: dict[str, int] = {}
+
+    def _period(self) -> int:
+        """Compaction follows the wall clock, so that restarts do not postpone it."""
+        return self.settings.compact_ms and time.time_ns() // 10**6 // self.settings.compact_ms
+
+    @contextmanager
+    def _table(self, topic: str) -> Iterator[Table]:
+        """Yield a topic's table, and translate the library's errors."""
+        if topic not in self._tables:
+            store = self._open(self.settings.path.format(topic=topic))
+            self._tables[topic] = Table(store, self._options, self.context.name)
+            self._periods[topic] = self._period()
+        table = self._tables[topic]
+        try:
+            table.refresh()
+            yield table
+        except Exception as error:
+            if not (isinstance(error, DeltaError | OSError) or type(error) is Exception):
+                raise
+            if found := _VIOLATION.search(str(error)):
+                raise InvalidRecordError(f"a constraint of the table fails: {found[0]}") from None
+            raise outage(table.store.root, error) from None
+
+    def positions(self, partitions: list[TopicPartition]) -> Positions:
+        """Read the tables' application transactions."""
+        found: dict[TopicPartition, Position | None] = {}
+        for topic in {each.topic for each in partitions}:
+            with self._table(topic) as table:
+                found |= {each: table.position(each) for each in partitions if each.topic == topic}
+        return {where: each for where, each in found.items() if each is not None}
+
+    def recover(self, partitions: list[TopicPartition]) -> None:
+        """Sync the commits of a crashed writer."""
+        for topic in {each.topic for each in partitions}:
+            self._tables[topic].sync()
+
+    def write(self, batches: list[RecordColumns], old: Positions, new: Positions) -> None:
+        """Commit to each topic's table, and compact it when that is due."""
+        for topic in {where.topic for where in new}:
+            positions = {where: each for where, each in new.items() if where.topic == topic}
+            with self._table(topic) as table:
+                self._commit(
+                    table, [each for each in batches if each.topic == topic], old, positions
+                )
+                if self._periods[topic] != self._period():
+                    self._periods[topic] = self._period()
+                    try:
+                        table.compact()
+                    except (DeltaError, OSError) as error:
+                        self.context.warn(f"compaction failed: {outage(table.store.root, error)}")
+
+    def _commit(
+        self, table: Table, batches: list[RecordColumns], old: Positions, new: Positions
+    ) -> None:
+        """Retry while other writers change the same files or columns, but not these positions."""
+        for attempts_left in reversed(range(_ATTEMPTS_MAX)):
+            for where in new:
+                if table.position(where) != old.get(where):
+                    raise ConflictError(f"another writer has moved the position of {where}")
+            try:
+                table.write(*self._convert(table, batches), new)
+                return
+            except CommitFailedError:
+                if not attempts_left:
+                    raise
+            table.refresh()
+
+    def _rehearse(self, topic: str, batches: list[RecordColumns]) -> None:
+        self._open(self.settings.path.format(topic=topic)).check()
+        with self._table(topic) as table:
+            self._convert(table, batches)
+
+    def _convert(self, table: Table, batches: list[RecordColumns]) -> tuple[Any, list[Effect]]:
+        stored, chunks = table.schema(), chunks_of(batches)
+        schema = self._with_declared(stored)
+        for old, new in zip(stored, schema, strict=False):
+            if (old.name, old.type) != (new.name, new.type):
+                problem = f"differs from the table, where {old.name} is {old.type}"
+                raise ConfigError("columns", f"{problem}; remove the entry, or rewrite the table")
+        if self.settings.mode == "append":
+            schema, tables = to_tables(
+                chunks, self._rows, schema, values_are_rows=self._values_are_rows
+            )
+            return pa.concat_tables(tables or [schema.empty_table()]), []
+        key = self.settings.key
+        changes = [
+            change
+            for chunk in chunks
+            for change in self._reader.changes(chunk, envelopes=True, key=key or None)
+        ]
+        return reduce_changes(changes, key, schema)

@@ -1,0 +1,146 @@
+"""A Delta table, and the positions that a sink stores in it as application transactions.
+
+The library accepts a repeated transaction, but refuses a commit if another one with the same
+application ID came after its snapshot. So one snapshot must serve to compare and to write.
+"""
+
+from __future__ import annotations
+
+import json
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any
+from urllib.parse import unquote
+
+import pyarrow as pa
+from deltalake import CommitProperties, DeltaTable, Schema, Transaction, write_deltalake
+from deltalake.exceptions import CommitFailedError, DeltaError, TableNotFoundError
+
+from streambus_connect._config.options import TASKS_MAX
+from streambus_connect._delta.merge import merge_into
+from streambus_connect._delta.rewrite import rewrite
+from streambus_connect._lake.columns import retyped
+from streambus_connect._lake.store import Bucket, Folder, sync
+from streambus_connect._plugin import Position, Positions
+from streambus_connect.errors import ConfigError, FatalError, InvalidRecordError
+
+if TYPE_CHECKING:
+    from streambus_client import TopicPartition
+    from streambus_connect._rows.changes import Effect
+
+
+class Table:
+    """A snapshot of a table, which may not exist yet."""
+
+    def __init__(self, store: Folder | Bucket, options: dict[str, str], sink: str) -> None:
+        if "%" in str(store.root):
+            raise ConfigError("path", "has a %, which the library misreads; use another folder")
+        self.store = store
+        self._options = {**options, "max_retries": "2"} if isinstance(store, Bucket) else None
+        self._sink = sink
+        self._delta: DeltaTable | None = None
+        self._synced: int | None = None
+        # A table needs a column. Until the first row, only the group's offsets persist.
+        self._unstored: dict[TopicPartition, Position] = {}
+
+    def refresh(self) -> None:
+        """Read the newest snapshot. An incremental update would miss a replaced table."""
+        try:
+            self._delta = DeltaTable(self.store.root, storage_options=self._options)
+        except TableNotFoundError:
+            self._delta = None
+
+    def schema(self) -> Any:
+        """The columns, as an Arrow schema."""
+        return pa.schema([] if self._delta is None else self._delta.schema().to_arrow())
+
+    def _ids(self, where: TopicPartition) -> list[str]:
+        prefix = f"streambus/1/{self._sink}/{where.topic}/{where.partition}"
+        return [f"{prefix}/offset", f"{prefix}/fingerprint"]
+
+    def position(self, where: TopicPartition) -> Position | None:
+        """A partition's position in the snapshot."""
+        if self._delta is not None:
+            offset, fingerprint = map(self._delta.transaction_version, self._ids(where))
+            if offset is not None:
+                return Position(offset, fingerprint or 0)
+        return self._unstored.get(where)
+
+    def write(self, rows: Any, effects: list[Effect], positions: Positions) -> None:
+        """Commit rows and positions, or raise `CommitFailedError` if the snapshot is outdated."""
+        if self._delta is None and not rows.num_columns:
+            self._unstored |= positions
+            return
+        self.store.prepare()
+        delta = self._with_columns(rows.schema)
+        for name in delta.metadata().partition_columns:
+            if {"", b""}.intersection(rows[name].unique().to_pylist()):  # Delta would read null
+                raise InvalidRecordError(f"the partition column {name} is empty")
+        transactions = [
+            Transaction(*pair)
+            for where, position in positions.items()
+            for pair in zip(self._ids(where), position, strict=True)
+        ]
+        version, properties = delta.version(), CommitProperties(app_transactions=transactions)
+        if effects:
+            merge_into(delta, rows, effects, properties)
+        if delta.version() == version:
+            appended = self.schema().empty_table() if effects else rows
+            write_deltalake(delta, appended, mode="append", commit_properties=properties)
+        self.sync()
+
+    def _with_columns(self, schema: Any) -> DeltaTable:
+        """Create, widen or extend the table. A retry would pass over a rival's positions unseen."""
+        once = CommitProperties(max_commit_retries=0)
+        stored = {each.name: each.type for each in self.schema()}
+        if self._delta is None:
+            try:
+                DeltaTable.create(
+                    self.store.root, schema, storage_options=self._options, commit_properties=once
+                )
+            except DeltaError as error:
+                if "already exists" in str(error):
+                    raise CommitFailedError("another writer has created the table") from None
+                raise
+            self._delta = DeltaTable(self.store.root, 0, self._options)
+        elif names := retyped(self.schema(), schema):
+            required = {each.name for each in self.schema() if not each.nullable}
+            schema = pa.schema(each.with_nullable(each.name not in required) for each in schema)
+            rewrite(self._delta, schema, names, once)
+        elif changed := [each for each in schema if stored.get(each.name) != each.type]:
+            fields = Schema.from_arrow(pa.schema(changed)).fields
+            self._delta.alter.add_columns(fields, commit_properties=once)
+        return self._delta
+
+    def compact(self) -> None:
+        """Combine small files, unless another task changes them first."""
+        if self._delta is not None:
+            with suppress(CommitFailedError):
+                self._delta.optimize.compact(max_concurrent_tasks=1)
+            self.sync()
+
+    def sync(self) -> None:
+        """Make a local table's new commits durable, which the library does not.
+
+        Raises:
+            FatalError: A power loss came between a commit and this call.
+        """
+        if self._delta is None or not isinstance(self.store, Folder):
+            return
+        root, newest = self.store.root, self._delta.version()
+        log = root / "_delta_log"
+        first = max(newest - TASKS_MAX, 0) if self._synced is None else self._synced + 1
+        for version in range(first, newest + 1):
+            commit, paths = log / f"{version:020}.json", []
+            for action in map(
+                json.loads, commit.read_bytes().splitlines() if commit.exists() else ()
+            ):
+                added = action.get("add") or action.get("cdc")
+                if added and (path := root / unquote(added["path"])).exists():
+                    if path.stat().st_size < added["size"]:
+                        remedy = f"remove version {version} and later ones from {log}"
+                        raise FatalError(f"{path} is truncated; to write it again, {remedy}")
+                    paths += [path, *(each for each in path.parents if root in each.parents)]
+            paths += [commit, commit.with_suffix(".checkpoint.parquet")]
+            sync(*(each for each in paths if each.exists()))
+        sync(*(each for each in (root, log / "_last_checkpoint", log) if each.exists()))
+        self._synced = newest

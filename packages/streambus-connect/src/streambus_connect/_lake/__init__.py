@@ -1,0 +1,1 @@
+"""The storage and the Arrow columns of the `files` and `delta` sinks."""

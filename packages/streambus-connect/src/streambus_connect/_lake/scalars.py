@@ -1,0 +1,146 @@
+"""The column types that a user can declare, and exact conversions of JSON values to them. Pure."""
+
+from __future__ import annotations
+
+import re
+import struct
+from base64 import b64decode
+from datetime import date, datetime
+from decimal import Context, Decimal, Inexact, InvalidOperation
+from enum import StrEnum
+from functools import partial
+from typing import Any
+
+import msgspec
+import pyarrow as pa
+
+from streambus_connect.errors import ConfigError
+
+NATIVE = {pa.string(): str, pa.bool_(): bool, pa.int64(): int}
+_MARK_KEY = b"streambus.type"
+_TYPES = {
+    "string": pa.string(),
+    "long": pa.int64(),
+    "integer": pa.int32(),
+    "double": pa.float64(),
+    "boolean": pa.bool_(),
+    "binary": pa.binary(),
+    "date": pa.date32(),
+    "timestamp": pa.timestamp("us", "UTC"),
+    "timestamp_ntz": pa.timestamp("us"),
+}
+NOT_FINITE = ("NaN", "Infinity", "-Infinity")
+_DOUBLE_DIGITS = 15
+_NUMBER = re.compile(r"-?[0-9]+(\.[0-9]+)?([eE][-+]?[0-9]+)?")
+_TIMESTAMP = re.compile(r"[\d-]{10}[T ]\d\d:\d\d(:\d\d(\.\d{1,6}0*)?)?(Z|[-+][\d:]+)?")
+
+
+class Mark(StrEnum):
+    """Stored in a field's metadata. A field without one has a type that the user chose."""
+
+    JSON = "json"
+    """The field holds any value as JSON text."""
+    INFERRED = "inferred"
+    """The type may widen."""
+    INTEGRAL = "integral"
+    """The type may widen, but not to a double, which would round the field's large integers."""
+    PROVISIONAL = "provisional"
+    """No value has revealed the type yet."""
+
+
+def marked(name: str, kind: Any, mark: Mark) -> Any:
+    """A nullable field with a mark."""
+    return pa.field(name, kind, metadata={_MARK_KEY: mark.value})
+
+
+def mark_of(field: Any) -> str | None:
+    """A field's `Mark`."""
+    return (field.metadata or {}).get(_MARK_KEY, b"").decode() or None
+
+
+def declared_field(name: str, kind: str) -> Any:
+    """The field for an entry of the setting ``columns``. The types have Delta's names."""
+    if kind == "json":
+        return marked(name, pa.string(), Mark.JSON)
+    if match := re.fullmatch(r"decimal\(([1-9]\d?), ?(\d+)\)", kind):
+        precision, scale = map(int, match.groups())
+        if scale <= precision <= 38:
+            return pa.field(name, pa.decimal128(precision, scale))
+    if kind not in _TYPES:
+        choices = f"{', '.join(_TYPES)}, json, or decimal(P,S) with up to 38 digits"
+        raise ConfigError("columns", f"has the type {kind!r}; use {choices}")
+    return pa.field(name, _TYPES[kind])
+
+
+def _require(condition: object) -> None:
+    if not condition:
+        raise ValueError
+
+
+def _integer(value: Any) -> int:
+    if type(value) is str:  # Protobuf's JSON puts 64-bit integers in quotes
+        _require(value == str(int(value)))
+    else:
+        _require(-(2**63) <= value < 2**63 and value == int(value))
+    return int(value)
+
+
+def _float(is_double: bool, value: Any) -> float:
+    """Accept a fraction only if the float prints as the same digits."""
+    number = float(text := str(value))
+    if type(value) is str:
+        _require(value in NOT_FINITE)
+    elif not is_double or len(text) > _DOUBLE_DIGITS or "E" in text:
+        if not is_double:
+            [number] = struct.unpack("f", struct.pack("f", number))
+        if type(value) is int:
+            _require(number == value)
+        elif Decimal(repr(number)) != value:
+            digits = len(bytes(value.as_tuple().digits).rstrip(b"\0"))
+            _require(Decimal(f"{number:.{digits}g}") == value)
+    return number
+
+
+def plain_doubles(texts: tuple[msgspec.Raw, ...]) -> list[float | None] | None:
+    """Decode JSON numbers at once, if all are short or print as they were written."""
+    text = msgspec.json.encode(texts)
+    numbers = msgspec.json.decode(text, type=list[float | None])
+    is_short = max(map(len, texts)) <= _DOUBLE_DIGITS and b"e" not in text.lower()
+    return numbers if is_short or msgspec.json.encode(numbers) == text else None
+
+
+def _decimal(context: Context, unit: Decimal, value: Any) -> Decimal:
+    _require(_NUMBER.fullmatch(str(value)))
+    return context.quantize(Decimal(value), unit)
+
+
+def _timestamp(has_zone: bool, text: str) -> datetime:
+    """Debezium also ends a timestamp without a zone with ``Z``."""
+    moment = datetime.fromisoformat(text if has_zone else text.removesuffix("Z"))
+    _require(_TIMESTAMP.fullmatch(text) and (moment.tzinfo is not None) == has_zone)
+    return moment
+
+
+def scalar_array(values: list[Any], classes: set[type], kind: Any) -> Any:
+    """Convert values, which have these classes, without changing any; or raise a `MALFORMED`."""
+    kinds = pa.types
+    native = int if kinds.is_integer(kind) else NATIVE.get(kind)
+    if classes <= {native}:
+        return pa.array(values, kind)
+    _require(classes <= {int, Decimal, str})
+    convert: Any
+    if native is int:
+        convert = _integer
+    elif kinds.is_floating(kind):
+        convert = partial(_float, kind == pa.float64())
+    elif kinds.is_decimal(kind):
+        context = Context(kind.precision, traps=[Inexact, InvalidOperation])
+        convert = partial(_decimal, context, Decimal(1).scaleb(-kind.scale))
+    elif kinds.is_timestamp(kind):
+        convert = partial(_timestamp, kind.tz is not None)
+    else:
+        convert = {
+            pa.date32(): lambda text: date.fromisoformat(text.removesuffix("Z")),
+            pa.binary(): partial(b64decode, validate=True),
+        }[kind]
+    return pa.array([None if each is None else convert(each) for each in values], kind)

@@ -1,0 +1,80 @@
+"""The settings of the `files` and `delta` sinks."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass, field
+from typing import Annotated, Literal
+
+from msgspec import Meta
+
+from streambus_connect._lake.scalars import declared_field
+from streambus_connect.errors import ConfigError
+
+_Part = Literal["key", "partition", "offset", "timestamp", "headers", "tombstone"]
+_URL = re.compile(r"(s3|gs|az)://[\w.-]+(/(?!\.\.?(/|$))[^/?#%]+)*/?")
+_DATE_FOLDER = r"(?![._])([A-Za-z0-9_=.-]|%[YmdHM])+"
+
+
+@dataclass(frozen=True, kw_only=True)
+class LakeSettings:
+    """The settings of both sinks. ``metadata`` selects the record's parts that become columns."""
+
+    path: str
+    storage_options: dict[str, str | bool] = field(default_factory=dict)
+    columns: dict[str, str] = field(default_factory=dict)
+    metadata: tuple[_Part, ...] = ()
+    unwrap: bool = False
+
+    def __post_init__(self) -> None:
+        if not self.path or ("://" in self.path and not _URL.fullmatch(self.path)):
+            raise ConfigError("path", "must be a folder, or s3://, gs:// or az://BUCKET/PREFIX")
+        if re.search(r"[{}\0]", self.path.replace("{topic}", "")):
+            raise ConfigError("path", "has an unknown placeholder; use {topic}")
+        for name, value in self.storage_options.items():  # the library panics on such a header
+            is_path_or_json = re.search("(?i)service_account|credentials|file", name)
+            if not is_path_or_json and re.search(r"[^ -~]", str(value)):
+                raise ConfigError(f"storage_options.{name}", "must be ASCII, without a line end")
+        if len(set(map(str.lower, self.columns))) < len(self.columns):
+            raise ConfigError("columns", "has names that differ only by case; remove one")
+        for name, kind in self.columns.items():
+            declared_field(name, kind)
+
+
+@dataclass(frozen=True, kw_only=True)
+class FilesSettings(LakeSettings):
+    """The settings of the `files` sink. ``date_folders`` is a strftime format, applied in UTC."""
+
+    format: Literal["parquet", "jsonl", "lines"] = "parquet"
+    compression: Literal["none", "gzip", "snappy", "zstd"] | None = None
+    date_folders: str | None = None
+
+    def __post_init__(self) -> None:
+        super().__post_init__()
+        if self.date_folders and not all(
+            re.fullmatch(_DATE_FOLDER, each) for each in self.date_folders.split("/")
+        ):
+            raise ConfigError("date_folders", 'must be a format such as "date=%Y-%m-%d/hour=%H"')
+        unsupported = {
+            "compression": self.format != "parquet" and self.compression in ("snappy", "zstd"),
+            "columns": self.format != "parquet" and self.columns,
+            "metadata": self.format == "lines" and self.metadata,
+            "unwrap": self.format == "lines" and self.unwrap,
+        }
+        for key in filter(unsupported.get, unsupported):
+            raise ConfigError(key, f"does not suit the format {self.format}; remove it")
+
+
+@dataclass(frozen=True, kw_only=True)
+class DeltaSettings(LakeSettings):
+    """The settings of the `delta` sink."""
+
+    mode: Literal["append", "cdc"] = "append"
+    key: tuple[str, ...] = ()
+    compact_ms: Annotated[int, Meta(ge=0)] = 3_600_000
+
+    def __post_init__(self) -> None:
+        super().__post_init__()
+        for key in ("metadata", "unwrap") if self.mode == "cdc" else ("key",):
+            if getattr(self, key):
+                raise ConfigError(key, f"does not suit the mode {self.mode}; remove it")

@@ -1,0 +1,1 @@
+"""The PostgreSQL source. Start reading at `source`."""

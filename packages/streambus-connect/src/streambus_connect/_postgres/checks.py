@@ -1,0 +1,70 @@
+"""Tests the server's settings, the role and the column patterns, without changing anything."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from streambus_connect._plugin import Finding
+from streambus_connect._postgres.catalog import read_definition
+from streambus_connect._postgres.settings import PostgresSettings, matches
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator
+
+    from streambus_connect._postgres.connection import Connection
+    from streambus_connect._postgres.tables import Table
+
+_SERVER = """
+    SELECT pg_is_in_recovery(), current_setting('wal_level'), quote_ident(rolname),
+        rolsuper OR rolreplication OR pg_has_role(to_regrole('rds_replication'), 'USAGE')
+    FROM pg_roles WHERE rolname = current_user
+"""
+_SLOTS = """
+    SELECT count(*) FILTER (WHERE NOT temporary), current_setting('max_replication_slots'),
+        current_setting('max_slot_wal_keep_size') FROM pg_replication_slots
+"""
+_RESTART = "-- then restart PostgreSQL"
+
+
+def server_findings(connection: Connection) -> Iterator[Finding]:
+    """What prevents logical replication."""
+    is_standby, level, role, may_replicate = connection.execute(_SERVER)
+    if connection.version < 14:
+        yield Finding(f"PostgreSQL {connection.version} is too old", "upgrade to 14 or later")
+    if is_standby == "t":
+        yield Finding("the server is a standby", "set url to the primary")
+    if level != "logical":
+        yield Finding(f"wal_level is {level}", f"ALTER SYSTEM SET wal_level = logical; {_RESTART}")
+    if may_replicate != "t":
+        yield Finding(f"{role} may not replicate", f"ALTER ROLE {role} REPLICATION;")
+
+
+def slot_findings(connection: Connection, needed: int) -> Iterator[Finding]:
+    """Whether the server has room for more slots, and whether a slow reader can harm it."""
+    used, limit, keep_size = connection.execute(_SLOTS)
+    if (total := int(used) + needed) > int(limit):
+        remedy = f"ALTER SYSTEM SET max_replication_slots = {total + 2}; {_RESTART}"
+        yield Finding(f"the source needs {needed} free replication slots", remedy)
+    if keep_size == "-1":
+        remedy = "ALTER SYSTEM SET max_slot_wal_keep_size = '50GB'; SELECT pg_reload_conf();"
+        yield Finding("WAL can fill the disk while the source is stopped", remedy, is_error=False)
+    if "*" in connection.execute("SHOW synchronous_standby_names")[0]:
+        problem = "the source counts as a synchronous standby, so commits can wait for it"
+        remedy = "replace * in synchronous_standby_names with the standbys' names"
+        yield Finding(problem, remedy, is_error=False)
+
+
+def column_findings(
+    connection: Connection, settings: PostgresSettings, tables: Iterable[Table]
+) -> Iterator[Finding]:
+    """Exclusions that do not hide what their author expects."""
+    names = []
+    for table in tables:
+        columns, key = read_definition(connection, table.oid)
+        names += [f"{table.name}.{each.name}" for each in columns]
+        for name in (f"{table.name}.{each}" for each in key):
+            if not settings.includes(name):
+                yield Finding(f"{name} remains in record keys", "include it", is_error=False)
+    for pattern in settings.exclude_columns:
+        if not any(matches(each, pattern) for each in names):
+            yield Finding(f"no column matches {pattern}", "correct exclude_columns", is_error=False)

@@ -1,0 +1,157 @@
+"""The stored position, and the rules that compare it with a server's history. Pure."""
+
+from __future__ import annotations
+
+import shlex
+from typing import TYPE_CHECKING, Literal, NamedTuple
+
+import msgspec
+from msgspec import Struct, field
+
+from streambus_connect._postgres.pgoutput import Begin, Change, format_lsn, parse_lsn
+from streambus_connect.errors import FatalError, GapError
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from streambus_connect._plugin import Json
+
+
+class Cursor(Struct):
+    """The last copied key of a table. It is valid while ``order`` describes the key's columns."""
+
+    table: str
+    order: str
+    key: list[bytes]
+    rows: int
+
+
+class Member(Struct, omit_defaults=True):
+    """A table that the source reads.
+
+    Attributes:
+        oid: The table's OID.
+        entry: The OID of the catalog row that publishes it.
+        omitted: The operations that the publication omits.
+        attached: The IDs of the transactions that attached existing tables as its partitions.
+        missed: An event since its snapshot that has no records.
+    """
+
+    oid: int
+    entry: int | None
+    omitted: tuple[str, ...] = ()
+    attached: tuple[int, ...] = ()
+    missed: Literal["truncate", "attach", "rename"] | None = None
+
+    def continues(self, earlier: Member) -> bool:
+        """Whether this is the same table, published without interruption."""
+        return (self.oid, self.entry, self.omitted) == (earlier.oid, earlier.entry, earlier.omitted)
+
+
+class Position(Struct, kw_only=True):
+    """What the source has delivered.
+
+    Attributes:
+        system: The server's system identifier.
+        timeline: The timeline to which the LSNs belong.
+        publication: The publication's OID.
+        lsn: Transactions that committed before this LSN are delivered.
+        changes: The delivered changes of the transaction that committed at ``lsn``, counted before
+            filtering. A change's own LSN is neither unique nor ordered.
+        last_commit: The commit LSN and time of the last change; at first, the start and 0.
+        tables: The tables by name, including dropped ones.
+        pending: The tables that await a snapshot.
+        cursor: The progress of an unfinished table.
+    """
+
+    version: Literal[1] = 1
+    system: str
+    timeline: int
+    publication: int
+    lsn: int = 0
+    changes: int = 0
+    last_commit: tuple[int, int] = (0, 0)
+    tables: dict[str, Member] = field(default_factory=dict)
+    pending: list[str] = field(default_factory=list)
+    cursor: Cursor | None = None
+
+    def start_at(self, lsn: int) -> None:
+        """Skip the transactions that committed before an LSN."""
+        self.lsn, self.changes, self.last_commit = lsn, 0, (lsn, 0)
+
+
+class DebeziumOffset(Struct, rename={"xid": "txId", "message": "messageType"}):
+    """Debezium's last record. Versions without a count may repeat rows that share its LSN."""
+
+    lsn: int = 0
+    xid: int | None = None
+    lsn_proc: int | None = None
+    lsn_commit: int | None = None
+    lsn_events_processed: int = 1
+    message: str | None = None
+    snapshot: bool | str = False
+    snapshot_completed: bool = False
+    last_snapshot_record: bool = False
+
+    def locate(self, changes: Iterable[tuple[Begin, int, Change]]) -> tuple[Begin, int] | None:
+        """Find the transaction in which Debezium stopped, and count its delivered changes."""
+        found, left = None, max(self.lsn_events_processed, 1)
+        for begin, count, change in changes:
+            if (begin.xid, change.lsn) == ((self.xid or 0) % 2**32, self.lsn_proc):
+                found, left = (begin, count), left - 1
+            elif found:
+                break
+            if not left:
+                break
+        return found
+
+
+def parse_position(stored: Json) -> Position | DebeziumOffset | None:
+    """Validate a checkpoint, or the setting ``initial_position``."""
+    try:
+        if not isinstance(stored, dict) or "debezium" not in stored:
+            return None if stored is None else msgspec.convert(stored, Position)
+        offset = msgspec.convert(stored["debezium"], DebeziumOffset, strict=False)
+    except msgspec.ValidationError as error:
+        raise FatalError(
+            f"the position is invalid ({error}); correct initial_position, or upgrade"
+            " streambus-connect if a newer release stored it"
+        ) from error
+    is_finished = offset.snapshot_completed or offset.last_snapshot_record
+    if offset.snapshot not in (False, "false") and not is_finished:
+        raise FatalError("Debezium's snapshot is unfinished; finish it, or remove initial_position")
+    return offset
+
+
+class History(NamedTuple):
+    """A server's identity, its end of WAL, and the text of its timeline history file."""
+
+    system: str
+    timeline: int
+    lsn: int
+    forks: str
+
+    def divergence(self, position: Position) -> str | None:
+        """Why a position is not part of this history, if it is not."""
+        if position.system != self.system:
+            return f"the server's system identifier is {self.system}, not {position.system}"
+        lines = (each.split() for each in self.forks.splitlines() if each[:1].isdigit())
+        ends = {int(each[0]): parse_lsn(each[1]) for each in lines} | {self.timeline: self.lsn}
+        if ends.get(position.timeline, 0) < position.lsn + bool(position.changes):
+            return (
+                f"the server lacks LSN {format_lsn(position.lsn)} of timeline {position.timeline}:"
+                " it was restored, or promoted while it was behind"
+            )
+        return None
+
+
+def snapshot_remedy(connector: str, tables: Iterable[str]) -> str:
+    """The advice to copy some tables again, or all."""
+    options = "".join(f" {shlex.quote(each)}" for each in tables)
+    command = f"streambus connect reset FILE {connector} --snapshot{options}"
+    return f"copy the rows again with `{command}`"
+
+
+def gap_error(problem: str, connector: str, tables: Iterable[str] = ()) -> GapError:
+    """An error that names the reset which accepts the gap."""
+    return GapError(f"{problem}, so changes may be missing; {snapshot_remedy(connector, tables)}")

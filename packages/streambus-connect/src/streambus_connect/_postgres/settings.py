@@ -1,0 +1,103 @@
+"""The settings of the PostgreSQL source, and the tables and columns that they select."""
+
+from __future__ import annotations
+
+import re
+import zlib
+from dataclasses import dataclass, field
+from typing import Literal
+
+from psycopg import ProgrammingError
+from psycopg.conninfo import conninfo_to_dict
+
+from streambus_connect._config.options import check_topic_name
+from streambus_connect.errors import ConfigError
+
+OutboxColumn = Literal["id", "aggregatetype", "aggregateid", "payload"]
+_UNWRAP_FIELD = r"op|(source\.)?(ts_[mun]s|connector|name|snapshot|db|schema|table|txId|lsn)"
+
+
+def matches(name: str, *patterns: str) -> bool:
+    """Whether a name matches a pattern with ``*``, or a regular expression after ``re:``."""
+    return any(
+        re.fullmatch(each[3:], name, re.IGNORECASE | re.DOTALL)
+        if each.startswith("re:")
+        else re.fullmatch(re.escape(each).replace(r"\*", ".*"), name, re.DOTALL)
+        for each in patterns
+    )
+
+
+def default_name(connector: str) -> str:
+    """The name of a connector's slot and publication. A checksum keeps adjusted names distinct."""
+    name = re.sub(r"[^a-z0-9_]", "_", connector.lower())[:44]
+    suffix = "" if name == connector else f"_{zlib.crc32(connector.encode()):08x}"
+    return f"streambus_{name}{suffix}"
+
+
+@dataclass(frozen=True, kw_only=True)
+class PostgresSettings:
+    """docs/connect/postgres.md describes each setting."""
+
+    url: str
+    password: str | None = field(default=None, repr=False)
+    tables: tuple[str, ...] = ()
+    exclude_tables: tuple[str, ...] = ()
+    columns: tuple[str, ...] = ("*",)
+    exclude_columns: tuple[str, ...] = ()
+    slot: str | None = None
+    publication: str | None = None
+    snapshot: bool = True
+    topic_prefix: str | None = None
+    decimals: Literal["string", "precise", "double"] = "string"
+    times: Literal["isostring", "adaptive", "adaptive_time_microseconds", "connect"] = "isostring"
+    intervals: Literal["string", "numeric"] = "string"
+    bits: Literal["string", "bytes"] = "string"
+    key_schemas: bool = False
+    value_schemas: bool = False
+    tombstones: bool = True
+    unwrap: bool = False
+    unwrap_deletes: Literal["tombstone", "drop", "rewrite", "rewrite-with-tombstone"] = "tombstone"
+    unwrap_fields: tuple[str, ...] = ()
+    outbox: str | None = None
+    outbox_columns: dict[OutboxColumn, str] = field(default_factory=dict)
+
+    def __post_init__(self) -> None:
+        try:
+            conninfo_to_dict(self.url)
+        except ProgrammingError:  # its message can quote the password
+            raise ConfigError("url", "is invalid; use postgresql://USER@HOST/DATABASE") from None
+        if not self.tables and not self.outbox:
+            raise ConfigError("tables", 'is missing; add it, as in tables = ["public.orders"]')
+        for key in ("tables", "exclude_tables", "columns", "exclude_columns"):
+            form = "schema.table.column" if "columns" in key else "schema.table"
+            for each in getattr(self, key):
+                if not each.startswith(("re:", "*")) and each.count(".") < form.count("."):
+                    raise ConfigError(key, f"has the entry {each!r}; write it as {form}")
+                try:
+                    matches("", each)
+                except re.error as error:
+                    raise ConfigError(key, f"has an invalid pattern: {error}") from error
+        if self.outbox is not None and "." not in self.outbox:
+            raise ConfigError("outbox", "must have the form schema.table")
+        if self.slot is not None and not re.fullmatch(r"[a-z0-9_]{1,63}", self.slot):
+            raise ConfigError("slot", "must have 1 to 63 of the characters a-z 0-9 _")
+        if self.topic_prefix is not None:
+            check_topic_name("topic_prefix", self.topic_prefix)
+        if not self.unwrap and (self.unwrap_fields or self.unwrap_deletes != "tombstone"):
+            raise ConfigError("unwrap", "must be true for unwrap_fields and unwrap_deletes")
+        for each in self.unwrap_fields:
+            if not re.fullmatch(_UNWRAP_FIELD, each):
+                raise ConfigError("unwrap_fields", f"has {each!r}; use {_UNWRAP_FIELD}")
+
+    def is_outbox(self, table: str) -> bool:
+        """Whether ``schema.table`` is an outbox."""
+        return self.outbox is not None and matches(table, self.outbox)
+
+    def captures(self, table: str) -> bool:
+        """Whether the source reads ``schema.table``."""
+        is_listed = matches(table, *self.tables) and not matches(table, *self.exclude_tables)
+        return is_listed or self.is_outbox(table)
+
+    def includes(self, column: str) -> bool:
+        """Whether record values contain ``schema.table.column``."""
+        return matches(column, *self.columns) and not matches(column, *self.exclude_columns)

@@ -1,0 +1,144 @@
+"""Copies tables in key order, as of the consistent point of a temporary slot."""
+
+from __future__ import annotations
+
+import secrets
+import time
+from typing import TYPE_CHECKING
+
+from psycopg.sql import quote
+from xxhash import xxh64_hexdigest
+
+from streambus_connect._plugin import Context, Snapshot
+from streambus_connect._postgres.catalog import Type, read_definition, read_types
+from streambus_connect._postgres.connection import Connection, identifier
+from streambus_connect._postgres.pgoutput import Change, Relation, copied_row
+from streambus_connect._postgres.position import Cursor, Position
+from streambus_connect._postgres.records import Batch, TableFormat, transaction_members
+from streambus_connect._postgres.slot import create_slot
+from streambus_connect.errors import OutageError
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from streambus_connect._postgres.settings import PostgresSettings
+    from streambus_connect._postgres.tables import Table
+
+ROUND_S = 300.0
+"""How long a snapshot may pause the stream and hold back vacuum, except for a keyless table."""
+_STORAGE = """
+    SELECT {1}::regclass = {0}::oid
+        AND bool_and(relfilenode = coalesce(pg_relation_filenode(oid), 0)),
+        sum(reltuples::int8) FILTER (WHERE relkind = 'r' AND reltuples >= 0)
+    FROM pg_class WHERE oid = ANY (ARRAY(SELECT relid::oid FROM pg_partition_tree({0})) || {0}::oid)
+"""
+
+
+def _copy_statement(table: Table, types: dict[str, Type], key: list[str], cursor: Cursor) -> str:
+    """The comparison must order keys as their index does.
+
+    The search path finds an extension's operators, and a cast those for a domain over an enum.
+    """
+    casts = {x: f"::{types[x].schema}.{identifier(types[x].name)}" for x in key}
+    order = ", ".join(identifier(x) + (casts[x] if types[x].kind == "e" else "") for x in key)
+    schemas = (types[each].schema for each in key if types[each].kind == "b")
+    query = f"SELECT {', '.join(map(identifier, types))} FROM {table.sql}"  # noqa: S608 - quoted
+    query += f" WHERE ({table.filter or 'true'})"
+    if cursor.key:
+        texts = (each.decode(errors="surrogateescape").replace("'", "''") for each in cursor.key)
+        last = ", ".join(f"'{text}'{casts[x]}" for x, text in zip(key, texts, strict=True))
+        query += f" AND ({order}) > ({last})"
+    if key:
+        query += f" ORDER BY {order}"
+    return f"SET search_path = {', '.join(['pg_catalog', *schemas])}; COPY ({query}) TO STDOUT"
+
+
+class Round:
+    """One database snapshot, from which pending tables are copied until its time is up.
+
+    Attributes:
+        lsn: The snapshot contains the transactions that committed before this LSN; 0 until known.
+    """
+
+    def __init__(self, settings: PostgresSettings, context: Context, position: Position) -> None:
+        self._settings, self._context, self._position = settings, context, position
+        self._connection = Connection(settings, replication=True)
+        self.lsn = 0
+
+    def close(self) -> None:
+        """Release the snapshot."""
+        self._connection.close()
+
+    def take(self) -> Iterator[None]:
+        """Take the snapshot, and yield while that waits."""
+        slot = f"streambus_snapshot_{secrets.token_hex(8)} TEMPORARY LOGICAL pgoutput USE_SNAPSHOT"
+        for lsn in create_slot(self._connection, self._context, slot):
+            self.lsn = lsn
+            yield
+        self._stamp = transaction_members(time.time_ns() // 1000, None, self.lsn)
+        self._connection.silence_s_max = 600
+        # A sort would read the rest of the table in each round. The last two timeouts release the
+        # locks and the slot of a frozen client.
+        self._connection.execute(
+            "SET enable_sort = off; SET lock_timeout = '20s'; SET tcp_user_timeout = '5min';"
+            " SET idle_in_transaction_session_timeout = '10min'; SAVEPOINT unlocked"
+        )
+
+    def copy(self, tables: list[Table], batch: Batch) -> Iterator[None]:
+        """Add rows to the batch. Yields often, and whenever it is full, with an exact position."""
+        position, deadline = self._position, time.monotonic() + ROUND_S
+        for table in tables:
+            estimate = self._lock(table)
+            for can_resume in self._copy_table(table, batch):
+                rows = position.cursor.rows if position.cursor else 0
+                self._context.snapshot = Snapshot(table.name, rows, estimate, len(position.pending))
+                yield
+                if can_resume and time.monotonic() > deadline:
+                    return
+            position.pending.remove(table.name)
+            position.cursor = None
+            self._connection.execute("ROLLBACK TO unlocked")
+            if time.monotonic() > deadline:
+                return
+
+    def _lock(self, table: Table) -> int | None:
+        """Return the estimated rows. A table rewritten after the snapshot would appear empty."""
+        self._connection.execute(f"SELECT FROM {table.sql} LIMIT 0")
+        names = quote(str(table.oid)), quote(identifier(table.schema, table.table))
+        is_same, estimate = self._connection.execute(_STORAGE.format(*names))
+        if is_same != "t":
+            raise OutageError(f"{table.name} was rewritten, so its copy needs a newer snapshot")
+        return int(estimate) if estimate else None
+
+    def _copy_table(self, table: Table, batch: Batch) -> Iterator[bool]:
+        connection, position, context = self._connection, self._position, self._context
+        definition = read_definition(connection, table.oid)
+        columns, key = table.copied(self._settings, *definition), definition.key
+        types = read_types(connection, columns)
+        relation = Relation(table.oid, table.schema, table.table, [*columns], key)
+        form = TableFormat(
+            self._settings, context, connection.database, relation, definition, types
+        )
+        indexes = [list(types).index(each) for each in key]
+        ordered = (columns[each] for each in indexes)
+        facts = [
+            (x.name, x.type_oid, x.modifier, x.collation, types[x.name].labels) for x in ordered
+        ]
+        order, cursor = xxh64_hexdigest(ascii(facts).encode()), position.cursor
+        if not (key and cursor and (cursor.table, cursor.order) == (table.name, order)):
+            if cursor and cursor.table == table.name and cursor.rows:
+                context.warn(f"{table.name} is copied again: it has no key, or its key was altered")
+            cursor = position.cursor = Cursor(table.name, order, [], 0)
+        connection.execute(_copy_statement(table, types, key, cursor))
+        has_ended, first = False, cursor.rows
+        while not has_ended:
+            yield bool(key) and cursor.rows > first
+            lines, has_ended = connection.receive(0.05)
+            for line in lines:
+                row = copied_row(line)
+                form.add(batch, Change(b"r", self.lsn, table.oid, None, row), self._stamp)
+                cursor.rows += 1
+                if batch.is_full or line is lines[-1]:
+                    cursor.key = [(row[x] or "").encode(errors="surrogateescape") for x in indexes]
+                if batch.is_full:
+                    yield bool(key)

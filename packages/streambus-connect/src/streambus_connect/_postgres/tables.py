@@ -1,0 +1,130 @@
+"""Lists the database's tables, and judges whether their changes can be published."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from msgspec import Struct, field
+
+from streambus_connect._plugin import Finding
+from streambus_connect._postgres.connection import Connection, identifier
+from streambus_connect._postgres.position import Member
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from streambus_connect._postgres.catalog import Attribute
+    from streambus_connect._postgres.settings import PostgresSettings
+
+_TABLES = """
+    WITH listed AS MATERIALIZED (
+        SELECT schemaname, tablename, to_jsonb(t) AS details
+        FROM pg_publication_tables t WHERE pubname = {0})
+    SELECT c.oid, nspname AS schema, relname AS table, c.oid::regclass AS quoted,
+        relkind = 'p' AS is_partitioned, relpersistence = 'p' AS is_logged,
+        relreplident = 'f' AS is_full, pg_has_role(relowner, 'USAGE') IS TRUE AS is_owned,
+        ARRAY(SELECT attname FROM pg_index JOIN pg_attribute ON attrelid = indrelid
+            WHERE indrelid = c.oid AND attnum = ANY (indkey[:indnkeyatts - 1])
+            AND indisvalid AND indimmediate
+            AND CASE relreplident WHEN 'd' THEN indisprimary WHEN 'i' THEN indisreplident END
+        ) AS identity,
+        ARRAY(SELECT relid::oid FROM pg_partition_ancestors(c.oid) WHERE relid <> c.oid) ancestors,
+        (SELECT i.xmin FROM pg_inherits i JOIN pg_attribute a ON (attrelid, attnum) = (inhrelid, -1)
+            WHERE relispartition AND inhrelid = c.oid AND i.xmin <> a.xmin) AS attached,
+        CASE WHEN to_jsonb(r)->>'prattrs' IS NOT NULL THEN details->'attnames' END AS columns,
+        details->'rowfilter' AS filter,
+        CASE WHEN details IS NOT NULL THEN coalesce(r.oid, SCHEMA_ENTRY, p.oid) END AS entry,
+        ARRAY(SELECT x FROM (VALUES ('insert', pubinsert), ('update', pubupdate),
+            ('delete', pubdelete)) v(x, is_published) WHERE NOT is_published) AS omitted
+    FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
+    LEFT JOIN listed ON (schemaname, tablename) = (nspname, relname)
+    LEFT JOIN pg_publication p ON pubname = {0}
+    LEFT JOIN pg_publication_rel r ON (prpubid, prrelid) = (p.oid, c.oid)
+    WHERE relkind IN ('r', 'p') AND nspname !~ '^(pg_|information_schema$)' ORDER BY 2, 3
+"""
+_SCHEMA_ENTRY = (
+    "(SELECT oid FROM pg_publication_namespace WHERE (pnpubid, pnnspid) = (p.oid, n.oid))"
+)
+
+
+class Table(Struct):
+    """A table of the database.
+
+    Attributes:
+        quoted: Its name for remedies.
+        is_full: Whether its replica identity is the whole row.
+        identity: The columns of its replica identity's index.
+        ancestors: The OIDs of the partitioned tables to which it belongs.
+        attached: The transaction that made it a partition, unless that also created it.
+        entry: The OID of the catalog row that publishes it.
+        omitted: The operations that the publication omits.
+        columns: The publication's column list.
+        filter: The publication's row filter, as SQL.
+        partitions: Its partitions at all levels.
+    """
+
+    oid: int
+    schema: str
+    table: str
+    quoted: str
+    is_partitioned: bool
+    is_logged: bool
+    is_full: bool
+    is_owned: bool
+    identity: set[str]
+    ancestors: set[int]
+    attached: int | None
+    entry: int | None
+    omitted: tuple[str, ...]
+    columns: list[str] | None
+    filter: str | None
+    partitions: list[Table] = field(default_factory=list)
+
+    @property
+    def name(self) -> str:
+        """The name in settings and positions."""
+        return f"{self.schema}.{self.table}"
+
+    @property
+    def sql(self) -> str:
+        """The table in a statement: with its partitions, but without inheriting tables."""
+        return ("" if self.is_partitioned else "ONLY ") + identifier(self.schema, self.table)
+
+    def copied(
+        self, settings: PostgresSettings, columns: list[Attribute], key: list[str]
+    ) -> list[Attribute]:
+        """The columns that a snapshot reads."""
+        listed = self.columns or [each.name for each in columns]
+        shown = {x for x in listed if settings.includes(f"{self.name}.{x}")}
+        return [each for each in columns if each.name in shown or each.name in key]
+
+    def member(self) -> Member:
+        """What a position stores about the table."""
+        attached = {each.attached for each in self.partitions if each.attached}
+        return Member(self.oid, self.entry, self.omitted, tuple(sorted(attached)))
+
+    def findings(self) -> Iterator[Finding]:
+        """What hides changes, or breaks the application's updates. DDL can cause it at any time."""
+        for part in (each for each in (self, *self.partitions) if not each.is_partitioned):
+            name = part.quoted
+            if not part.is_logged:
+                yield Finding(f"{name} is unlogged", f"ALTER TABLE {name} SET LOGGED;")
+            if part.is_full:
+                continue
+            remedy = f"ALTER TABLE {name} REPLICA IDENTITY FULL;"
+            if not part.identity:
+                problem = f"{name} has no replica identity, so publishing it breaks its updates"
+                yield Finding(problem, remedy, is_error=not self.entry)
+            elif part.identity != self.identity:
+                problem = f"{name} lacks the replica identity of {self.name}, so old rows are wrong"
+                yield Finding(problem, remedy, is_error=not self.entry)
+
+
+def read_tables(connection: Connection, publication: str) -> list[Table]:
+    """All tables, with their place in a publication."""
+    query = _TABLES.replace("SCHEMA_ENTRY", _SCHEMA_ENTRY if connection.version > 14 else "NULL")
+    tables = {each.oid: each for each in connection.select(Table, query, publication)}
+    for table in tables.values():
+        for oid in tables.keys() & table.ancestors:
+            tables[oid].partitions.append(table)
+    return list(tables.values())

@@ -1,0 +1,190 @@
+"""Decodes records: plain JSON, JSON with Kafka Connect's inline schema, and registry formats."""
+
+from __future__ import annotations
+
+from decimal import Decimal
+from functools import cache, lru_cache
+from typing import TYPE_CHECKING, Any, TypedDict
+from urllib.parse import quote
+
+import msgspec
+
+from streambus_client import decode_payloads
+from streambus_client.errors import SchemaNotFoundError
+from streambus_connect._rows.changes import Change, Origin, Row, change_of, refuse, to_json
+from streambus_connect._rows.schemas import (
+    Convert,
+    avro_converter,
+    connect_converter,
+    json_converter,
+)
+from streambus_connect.errors import OutageError
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from streambus_client import Admin, RecordColumns
+
+MALFORMED = (ValueError, ArithmeticError, LookupError, TypeError, AttributeError, RecursionError)
+"""What a conversion raises for a value of an unexpected form."""
+
+from_json = msgspec.json.Decoder(float_hook=Decimal).decode
+_members = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
+_INLINE = {"schema", "payload"}
+
+
+class _Envelope(TypedDict, total=False):
+    op: Any
+    before: Any
+    after: Any
+
+
+_envelope = msgspec.json.Decoder(_Envelope, float_hook=Decimal).decode
+
+
+@lru_cache(maxsize=1024)
+def _inline_converter(text: bytes) -> Convert | None:
+    """None if the text is no Kafka Connect schema, but a user's own field named ``schema``."""
+    schema = from_json(text)
+    if isinstance(schema, dict) and schema.get("type", "object") != "object":
+        return connect_converter(schema) or (lambda value: value)
+    return None
+
+
+def _parse(payload: bytes) -> Any:
+    if payload.startswith(b'{"schema":') and (members := _members(payload)).keys() == _INLINE:
+        schema, value = bytes(members["schema"]), from_json(members["payload"])  # the fast path
+    elif type(value := from_json(payload)) is dict and len(value) == 2 and value.keys() == _INLINE:
+        schema, value = to_json(value["schema"]), value["payload"]
+    else:
+        return value
+    if convert := _inline_converter(schema):
+        return None if value is None else convert(value)
+    return from_json(payload)
+
+
+def _parse_envelope(payload: bytes) -> Any:
+    """Skip the metadata, which is most of a plain envelope."""
+    return _envelope(payload) if payload.startswith(b'{"before":') else _parse(payload)
+
+
+def _parse_key(payload: bytes) -> Any:
+    """A key that is no JSON object or string is text, so that ``1e3`` and ``null`` stay intact."""
+    try:
+        value = _parse(payload)
+    except msgspec.DecodeError:
+        return payload.decode()
+    is_json = payload.lstrip().startswith((b"{", b'"'))
+    return (
+        value if is_json or (type(value) is int and b"%d" % value == payload) else payload.decode()
+    )
+
+
+def _differ(old: Row, new: Row, names: Sequence[str]) -> bool:
+    return any(old.get(each) != new.get(each) for each in names)
+
+
+def origins_of(batches: Sequence[RecordColumns]) -> list[Origin]:
+    """The topic, partition and offset of each record."""
+    return [(each.topic, each.partition, offset) for each in batches for offset in each.offsets]
+
+
+class RowReader:
+    """Decodes batches. Its methods raise `InvalidRecordError`, or an outage of the registry."""
+
+    def __init__(self, admin: Admin) -> None:
+        self._admin = admin
+        self._converters: dict[int, Convert | None] = {}
+
+    def values(self, batches: Sequence[RecordColumns]) -> list[Any]:
+        """The value of each record of all batches; None for a tombstone."""
+        payloads = [value for each in batches for value in each.values]
+        return self._decode("value", origins_of(batches), payloads, _parse)
+
+    def changes(
+        self, batches: Sequence[RecordColumns], *, envelopes: bool, key: Sequence[str] | None = None
+    ) -> list[Change]:
+        """The change of each record. Among envelopes, tombstones without a key are left out.
+
+        Args:
+            batches: The records.
+            envelopes: Whether the values are Debezium's envelopes, and not the rows themselves.
+            key: The key columns, if known. A record's key is then decoded only if its row lacks
+                or changes one of them.
+        """
+        keys = [payload for each in batches for payload in each.keys]
+        origins, payloads = origins_of(batches), [one for each in batches for one in each.values]
+        values = self._decode("value", origins, payloads, _parse_envelope if envelopes else _parse)
+        changes, keyed, invalid = [], [], {}
+        for origin, raw, value in zip(origins, keys, values, strict=True):
+            if envelopes and value is None and raw is None:
+                continue
+            try:
+                change = change_of(origin, None, value, envelopes=envelopes)
+            except ValueError as error:
+                invalid[origin] = str(error)
+                continue
+            changes.append(change)
+            row, before = change.row or {}, change.before
+            if key is None or None in map(row.get, key) or (before and _differ(before, row, key)):
+                keyed.append((change, raw))
+        refuse(invalid)
+        origins, keys = [change.origin for change, _ in keyed], [raw for _, raw in keyed]
+        decoded = self._decode("key", origins, keys, _parse_key)
+        for (change, _), value in zip(keyed, decoded, strict=True):
+            change.key = value
+            if change.row and isinstance(value, dict) and value.keys() >= set(key or ()):
+                # An update keeps its record key. Outside the replica identity, `before` has zeros.
+                change.before = None
+        return changes
+
+    def first_key(self, batches: Sequence[RecordColumns]) -> Any:
+        """The key of the first record that has one."""
+        for record in (each for batch in batches for each in batch.records() if each.key):
+            return self._decode("key", [record[:3]], [record.key], _parse_key)[0]
+        return None
+
+    def _decode(
+        self, part: str, origins: list[Origin], payloads: list[bytes | None], parse: Convert
+    ) -> list[Any]:
+        values, invalid = [], {}
+        is_registered = cache(self._is_registered)
+        results = decode_payloads(payloads, self._admin, nulls=True)
+        for origin, payload, result in zip(origins, payloads, results, strict=True):
+            if result and result.problem:
+                problem = f"cannot decode the {part} (schema {result.schema_id}): {result.problem}"
+                if result.retriable and is_registered(result.schema_id):
+                    raise OutageError("offset {2} of {0}[{1}]: ".format(*origin) + problem)
+                invalid[origin] = problem
+                continue
+            if result and result.schema_id not in self._converters:
+                path = f"/schemas/ids/{result.schema_id}"
+                self._converters[result.schema_id] = self._compile(path, {})
+            try:
+                if result:
+                    value, convert = from_json(result.text), self._converters[result.schema_id]
+                    values.append(convert(value) if convert else value)
+                else:
+                    values.append(None if payload is None else parse(payload))
+            except (*MALFORMED, msgspec.DecodeError) as error:
+                invalid[origin] = f"cannot decode the {part}: {error}"
+        refuse(invalid)
+        return values
+
+    def _is_registered(self, schema_id: int) -> bool:
+        """Tell bytes that only resemble a schema id from a missing grant, which raises an error."""
+        try:
+            self._admin.schema_registry("GET", f"/schemas/ids/{schema_id}")
+        except SchemaNotFoundError:
+            return False
+        return True
+
+    def _compile(self, path: str, named: dict[str, Convert]) -> Convert | None:
+        found = self._admin.schema_registry("GET", path)
+        if found.get("schemaType", "AVRO") != "AVRO":
+            is_json = found["schemaType"] == "JSON"
+            return json_converter(from_json(found["schema"])) if is_json else None
+        for each in found.get("references") or ():
+            subject = quote(each["subject"], safe="")
+            self._compile(f"/subjects/{subject}/versions/{each['version']}?deleted=true", named)
+        return avro_converter(from_json(found["schema"]), named)

@@ -1,0 +1,149 @@
+"""Replaces the encodings that only a schema explains, such as days since 1970, by text. Pure."""
+
+from __future__ import annotations
+
+from base64 import b64decode, b64encode
+from collections.abc import Callable
+from datetime import date
+from decimal import Decimal
+from functools import partial
+from typing import Any, TypeAlias
+
+from streambus_connect._rows.changes import Row, placeholders
+
+Convert: TypeAlias = Callable[[Any], Any]
+
+_EPOCH = date(1970, 1, 1).toordinal()
+_DAYS_IN_400_YEARS = 146_097
+_INFINITE = {9223372036825200000: "infinity", -9223372036832400000: "-infinity"}
+_INFINITE |= {2**63 - 1: "infinity", -(2**63): "-infinity"}  # in microseconds
+_SCALE_MAX = 2**17
+
+
+def _day(days: int) -> str:
+    cycles, rest = divmod(days, _DAYS_IN_400_YEARS)  # Python's calendar has only 9,999 years
+    day = date.fromordinal(_EPOCH + rest)
+    year = day.year + 400 * cycles
+    return format(year, "04" if year in range(10_000) else "+05") + day.isoformat()[4:]
+
+
+def _time(digits: int, ticks: int) -> str:
+    seconds, fraction = divmod(ticks, 10**digits)
+    text = f"{seconds // 3600:02d}:{seconds // 60 % 60:02}:{seconds % 60:02}.{fraction:0{digits}}"
+    return text.rstrip("0").rstrip(".") + "Z"
+
+
+def _timestamp(digits: int, ticks: int) -> str:
+    days, rest = divmod(ticks, 86_400 * 10**digits)
+    return _INFINITE.get(ticks) or f"{_day(days)}T{_time(digits, rest)}"
+
+
+def _duration(microseconds: int) -> str:
+    hours, seconds = divmod(Decimal(microseconds).scaleb(-6), 3600)  # both keep the sign
+    return f"PT{hours}H{seconds}S" if hours else f"PT{seconds}S"
+
+
+def _decimal(scale: int, value: Any) -> str:
+    if not isinstance(value, str):  # the converter's `decimal.format=NUMERIC`
+        return str(value)
+    if abs(scale) > _SCALE_MAX:
+        raise ValueError(f"the scale {scale} is out of range")
+    unscaled = Decimal(int.from_bytes(b64decode(value, validate=True), signed=True))
+    return format(Decimal(f"{unscaled}e{-scale}"), "f")
+
+
+_LOGICAL: dict[str, Convert] = {
+    "org.apache.kafka.connect.data.Date": lambda days: _day(days) + "Z",
+    "org.apache.kafka.connect.data.Time": partial(_time, 3),
+    "org.apache.kafka.connect.data.Timestamp": partial(_timestamp, 3),
+    "io.debezium.time.Date": lambda days: _day(days) + "Z",
+    "io.debezium.time.Time": partial(_time, 3),
+    "io.debezium.time.MicroTime": partial(_time, 6),
+    "io.debezium.time.NanoTime": partial(_time, 9),
+    "io.debezium.time.Timestamp": partial(_timestamp, 3),
+    "io.debezium.time.MicroTimestamp": partial(_timestamp, 6),
+    "io.debezium.time.NanoTimestamp": partial(_timestamp, 9),
+    "io.debezium.time.MicroDuration": _duration,
+    "io.debezium.data.VariableScaleDecimal": lambda each: _decimal(each["scale"], each["value"]),
+    "local-timestamp-millis": partial(_timestamp, 3),
+    "local-timestamp-micros": partial(_timestamp, 6),
+    "timestamp-nanos": partial(_timestamp, 9),
+}
+
+
+def _struct(fields: dict[str, Convert], row: Row) -> Row:
+    unchanged = placeholders(row)
+    for name, convert in fields.items():
+        if row.get(name) is not None and name not in unchanged:
+            row[name] = convert(row[name])
+    return row
+
+
+def each_item(convert: Convert, value: Any) -> Any:
+    """Convert a value, or the items of an array of any dimension. Nulls stay."""
+    if isinstance(value, list):
+        return [each_item(convert, each) for each in value]
+    return None if value is None else convert(value)
+
+
+def connect_converter(schema: Any) -> Convert | None:
+    """Compile a Kafka Connect schema; None if its values need no conversion."""
+    name = schema.get("name")
+    if name == "org.apache.kafka.connect.data.Decimal":
+        return partial(_decimal, int(schema["parameters"]["scale"]))
+    if name in _LOGICAL:
+        return lambda value: value if isinstance(value, str) else _LOGICAL[name](value)
+    if schema["type"] == "array" and (item := connect_converter(schema["items"])):
+        return partial(each_item, item)
+    found = {each["field"]: connect_converter(each) for each in schema.get("fields", ())}
+    fields = {field: convert for field, convert in found.items() if convert}
+    return partial(_struct, fields) if fields else None
+
+
+def json_converter(schema: Any) -> Convert | None:
+    """Compile a JSON Schema. Pydantic writes bytes as text, which could be mistaken for base64."""
+    match schema:
+        case {"format": "binary"}:
+            return lambda text: b64encode(text.encode()).decode()
+        case {"anyOf": [inner, {"type": "null"}]} | {"type": "array", "items": inner}:
+            return partial(each_item, item) if (item := json_converter(inner)) else None
+        case {"type": "object", "properties": dict(found)}:
+            fields = {name: it for name, each in found.items() if (it := json_converter(each))}
+            return partial(_struct, fields) if fields else None
+    return None
+
+
+def avro_converter(schema: Any, named: dict[str, Convert], namespace: str = "") -> Convert:
+    """Compile an Avro schema, for the registry's JSON, which has one character for each byte.
+
+    ``named`` collects the schema's named types.
+    """
+    if isinstance(schema, list):
+        branches = [avro_converter(each, named, namespace) for each in schema if each != "null"]
+        return branches[0] if len(branches) == 1 else lambda value: value
+    schema = schema if isinstance(schema, dict) else {"type": schema}
+    kind, name = schema["type"], schema.get("name", schema["type"])
+    name = name if "." in name else f"{schema.get('namespace', namespace)}.{name}"
+    inner = partial(avro_converter, named=named, namespace=name.rpartition(".")[0])
+    fields = {each["name"]: inner(each["type"]) for each in schema.get("fields", ())}
+    item = inner(schema.get("items") or schema.get("values") or [])
+    logical = _LOGICAL.get(schema.get("connect.name") or schema.get("logicalType"))
+
+    def convert(value: Any) -> Any:
+        if value is None or schema.get("logicalType") == "decimal":
+            return value
+        if kind in ("float", "double"):
+            return {"nan": "NaN", "inf": "Infinity", "-inf": "-Infinity"}.get(value, value)
+        if kind in ("bytes", "fixed"):
+            return b64encode(value.encode("latin-1")).decode()
+        if kind == "array":
+            return list(map(item, value))
+        if kind in ("record", "map"):
+            value = {key: fields.get(key, item)(each) for key, each in value.items()}
+        elif "name" not in schema and name in named:
+            return named[name](value)
+        return logical(value) if logical and not isinstance(value, str) else value
+
+    if "name" in schema:
+        named[name] = convert
+    return convert

@@ -1,0 +1,185 @@
+"""Stores a source's position in a compacted topic, and fences former owners.
+
+The member of the source's group that is assigned the topic's only partition owns the source. Each
+transaction consumes the previous checkpoint and writes the next one. The coordinator refuses the
+consumed offset, and with it the transaction, once the partition belongs to another member.
+
+The first transaction consumes a record with the key ``initial``. That record is written without
+fencing, so it holds no position and never replaces a checkpoint.
+"""
+
+from __future__ import annotations
+
+import time
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, Any
+
+import msgspec
+
+from streambus_client import TopicPartition
+from streambus_client.errors import TopicNotFoundError
+from streambus_connect._config.options import INTERNAL_PREFIX, SourceOptions
+from streambus_connect._runtime.cluster import ensure_topic, retained_offsets
+from streambus_connect.errors import ConflictError, FatalError, GapError, OutageError
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from streambus_client import Producer, Record, Transaction
+    from streambus_connect._plugin import Json
+    from streambus_connect._runtime.task import Task
+
+_KEY, _INITIAL_KEY = b"checkpoint", b"initial"
+_VERSION = 1
+_POLL_S = 0.1
+
+
+class _Checkpoint(msgspec.Struct):
+    version: int
+    position: Any
+    type: str = ""
+
+
+def checkpoint_topic(name: str) -> str:
+    """The topic that holds a source's checkpoints."""
+    return f"{INTERNAL_PREFIX}checkpoints.{name}"
+
+
+def _type(task: Task) -> str:
+    """A plugin's class may move to another module, and keep its position."""
+    return task.connector.type_name.rpartition(":")[2]
+
+
+def stored_position(task: Task) -> Json | None:
+    """The position from which the source would start. Changes nothing."""
+    try:
+        return _position(task, _last_checkpoint(task))
+    except TopicNotFoundError:
+        return _position(task, None)
+
+
+def _last_checkpoint(task: Task) -> Record | None:
+    """Read to the high watermark: the last owner's commit may not have its marker yet."""
+    last = None
+    topic = checkpoint_topic(task.connector.name)
+    for batch in task.cluster.read(retained_offsets(task.admin, topic)):
+        for record in batch.records():
+            if record.key == _KEY and record.partition == 0:
+                last = record
+    if last is None and task.has_checkpoint:
+        raise GapError(
+            f"{topic} was deleted, so a restart would start over; to choose the position, run"
+            f" `streambus connect reset FILE {task.connector.name} --to earliest`, or latest"
+        )
+    task.has_checkpoint = last is not None
+    return last
+
+
+def _position(task: Task, record: Record | None) -> Json | None:
+    if record is None or record.key != _KEY:
+        assert isinstance(task.connector.options, SourceOptions)
+        return task.connector.options.initial_position
+    try:
+        checkpoint = msgspec.json.decode(record.value or b"", type=_Checkpoint)
+    except (msgspec.DecodeError, UnicodeError) as error:
+        raise FatalError(
+            f"offset {record.offset} of {record.topic} is not a checkpoint ({error}); produce the"
+            " last valid checkpoint again, or delete the topic to start over"
+        ) from error
+    if checkpoint.version != _VERSION:
+        raise FatalError(f"a newer release wrote {record.topic}; upgrade streambus-connect")
+    if checkpoint.type != _type(task):
+        raise FatalError(
+            f"{record.topic} holds a position of the type {checkpoint.type}; restore that type,"
+            " or give this connector another name"
+        )
+    return checkpoint.position
+
+
+class Checkpoints:
+    """One period of ownership of a source. After an error, close it and create another."""
+
+    def __init__(self, task: Task, producer: Producer) -> None:
+        self._task = task
+        self._producer = producer
+        self._where = TopicPartition(checkpoint_topic(task.connector.name), 0)
+        self._previous: Record | None = None  # None until it has been read back
+        self._expected: tuple[bytes | None, bytes | None] | None = None  # its key and value
+        self._is_lost = False
+        topic, compact = self._where.topic, {"cleanup_policy": "compact"}
+        described = ensure_topic(task.admin, topic, partitions=1, config=compact)
+        if "delete" in described.config["cleanup_policy"]:
+            raise FatalError(
+                "retention could delete the checkpoint; run"
+                f" `streambus topic alter {topic} --config cleanup_policy=compact`"
+            )
+        self.consumer = task.cluster.consumer(
+            topic,
+            group=task.connector.group,
+            commit="manual",
+            out_of_range="earliest",
+            on_assigned=self._on_assigned,
+            on_revoked=self._on_revoked,
+        )
+
+    def close(self) -> None:
+        """Leave the group."""
+        self.consumer.close()
+
+    def _on_assigned(self, partitions: list[TopicPartition]) -> None:
+        if self._where not in partitions or self._is_lost:
+            return
+        if (last := _last_checkpoint(self._task)) is not None:
+            offset, self._expected = last.offset, (last.key, last.value)
+        else:
+            written = self._producer.send(self._where.topic, b"", key=_INITIAL_KEY, partition=0)
+            offset, self._expected = written.offset, (_INITIAL_KEY, b"")
+        self.consumer.seek(*self._where, offset)
+
+    def _on_revoked(self, partitions: list[TopicPartition]) -> None:
+        self._is_lost |= self._where in partitions
+
+    def poll(self, timeout_s: float = _POLL_S) -> bool:
+        """Return whether this member owns the source and has read its last checkpoint.
+
+        Raises:
+            ConflictError: The member has lost the source.
+        """
+        for record in self.consumer.poll(timeout=timeout_s):
+            if self._previous is None and (record.key, record.value) == self._expected:
+                self._previous = record
+            elif record.key == _KEY:
+                self._is_lost = True
+            else:
+                self.consumer.done(record)
+        if self._is_lost:
+            raise ConflictError("the source was reassigned")
+        return self._previous is not None
+
+    def _await_previous(self) -> Record:
+        deadline = time.monotonic() + self._task.cluster.timeout_s
+        while self._previous is None:
+            if not self.poll() and time.monotonic() > deadline:
+                raise OutageError(f"cannot read the last checkpoint from {self._where.topic}")
+        return self._previous
+
+    def position(self) -> Json | None:
+        """The last committed position."""
+        return _position(self._task, self._await_previous())
+
+    @contextmanager
+    def commit(self, position: Json) -> Iterator[Transaction]:
+        """Open a transaction that also stores a position.
+
+        Raises:
+            OutageError: The transaction was aborted, or its outcome is unknown.
+        """
+        value = msgspec.json.encode(_Checkpoint(_VERSION, position, _type(self._task)))
+        previous = self._await_previous()
+        with self._producer.transaction(self.consumer, records=[previous]) as transaction:
+            yield transaction
+            transaction.send(self._where.topic, value, key=_KEY, partition=0)
+        if not transaction.committed:
+            raise OutageError("the brokers did not confirm a transaction")
+        self._previous, self._expected = None, (_KEY, value)
+        self._task.has_checkpoint = True

@@ -1,0 +1,83 @@
+"""Opens the clients of a connector."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any
+
+from streambus_client import Admin, Consumer, Producer, TopicPartition
+from streambus_client.errors import TopicNotFoundError
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from streambus_client import Record, RecordColumns, Security, TopicDescription
+
+_READ_TIMEOUT_S = 90
+"""Longer than the default transaction timeout, for which an open transaction can block a read."""
+
+
+@dataclass(frozen=True, slots=True)
+class Cluster:
+    """How to reach the brokers. The caller closes each client."""
+
+    brokers: str
+    security: Security | None = None
+    timeout_s: float = 30
+    client_id: str = "streambus-connect"
+
+    def _shared(self) -> dict[str, Any]:
+        return {
+            "client_id": self.client_id,
+            "security": self.security,
+            "request_timeout_ms": self.timeout_s * 1000,
+        }
+
+    def admin(self) -> Admin:
+        """Open an admin client."""
+        return Admin(self.brokers, **self._shared())
+
+    def producer(self, **options: Any) -> Producer:
+        """Open a producer."""
+        timeout_ms = self.timeout_s * 1000
+        return Producer(self.brokers, delivery_timeout_ms=timeout_ms, **self._shared(), **options)
+
+    def consumer(self, *topics: str, **options: Any) -> Consumer:
+        """Open a consumer that starts at the earliest offset."""
+        return Consumer(self.brokers, topics or None, start="earliest", **self._shared(), **options)
+
+    def read(self, ranges: dict[TopicPartition, range]) -> Iterator[RecordColumns]:
+        """Read the committed records in ranges of offsets, waiting for open transactions."""
+        ranges = {where: offsets for where, offsets in ranges.items() if offsets}
+        if not ranges:
+            return
+        with self.consumer(out_of_range="earliest", prefetch_bytes_max=0) as consumer:
+            consumer.assign(ranges)
+            for where, offsets in ranges.items():
+                consumer.seek(*where, offsets.start)
+            ends = {where: offsets.stop for where, offsets in ranges.items()}
+            yield from consumer.batches(_READ_TIMEOUT_S, until=ends)
+
+    def last_records(self, admin: Admin, topic: str) -> list[Record]:
+        """The last record of each partition that ends with one, or with its commit marker."""
+        ends = {where: offsets[-2:] for where, offsets in retained_offsets(admin, topic).items()}
+        last = {each.partition: each for batch in self.read(ends) for each in batch.records()}
+        return list(last.values())
+
+
+def retained_offsets(admin: Admin, *topics: str) -> dict[TopicPartition, range]:
+    """The offsets of each partition, including those of open transactions."""
+    return {
+        TopicPartition(topic, each.partition): range(each.earliest, each.latest)
+        for topic in topics
+        for each in admin.offsets(topic)
+    }
+
+
+def ensure_topic(admin: Admin, name: str, **options: Any) -> TopicDescription:
+    """Describe a topic. Only a missing topic needs the permission to create it."""
+    try:
+        return admin.describe_topic(name)
+    except TopicNotFoundError:
+        admin.create_topic(name, if_not_exists=True, **options)
+        return admin.describe_topic(name)

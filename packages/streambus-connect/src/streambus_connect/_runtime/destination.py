@@ -1,0 +1,157 @@
+"""Reads, verifies and advances the positions in a sink's destination; isolates invalid records."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from streambus_client import dead_letter_forms
+from streambus_client.errors import RecordTooLargeError
+from streambus_connect._plugin import Position
+from streambus_connect._runtime.cluster import retained_offsets
+from streambus_connect._runtime.positions import advanced, positions_after, select, verified_offsets
+from streambus_connect.errors import FatalError, GapError, InvalidRecordError
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from streambus_client import Producer, Record, RecordColumns, TopicPartition
+    from streambus_connect._config.options import SinkOptions
+    from streambus_connect._plugin import Positions, Sink
+    from streambus_connect._runtime.task import Task
+
+
+def gap_error(task: Task, problem: str, where: object) -> GapError:
+    """The error for records that a sink can no longer read. ``where`` prints as ``topic[0]``."""
+    partition = str(where).replace("[", ":").rstrip("]")
+    command = (
+        f"streambus connect reset FILE {task.connector.name} --to earliest --topic {partition}"
+    )
+    return GapError(f"{problem}; to accept the gap, run `{command}`")
+
+
+def invalid_record_error(topic: str, partition: int, offset: int, reason: str) -> FatalError:
+    """The error for an invalid record of a sink without a dead letter topic."""
+    return FatalError(
+        f"invalid record at offset {offset} of {topic}[{partition}]: {reason};"
+        " fix the destination, or set dead_letters to skip it"
+    )
+
+
+def verify_positions(task: Task, positions: Positions) -> None:
+    """Raise `GapError` unless each partition continues at its position."""
+    retained = retained_offsets(task.admin, *{where.topic for where in positions})
+    for where, position in positions.items():
+        offsets = retained.get(where, range(0))
+        if position.offset < offsets.start:
+            lost = f"offsets {position.offset} to {offsets.start - 1} of {where}"
+            raise gap_error(task, f"{lost} were deleted before the sink read them", where)
+        if position.offset > offsets.stop:
+            raise _recreated_error(task, where, position)
+    ranges = {where: verified_offsets(each) for where, each in positions.items()}
+    for batch in task.cluster.read(ranges):
+        [(where, found)] = positions_after([batch]).items()
+        if advanced(found, positions[where].offset) != positions[where]:
+            raise _recreated_error(task, where, positions[where])
+
+
+def initial_positions(
+    task: Task, options: SinkOptions, partitions: Iterable[TopicPartition]
+) -> Positions:
+    """The configured starts of partitions. Raises `GapError` if the topic does not have one."""
+    offsets = {where: options.initial_offset(*where) for where in partitions}
+    positions = {where: Position(each) for where, each in offsets.items() if each is not None}
+    verify_positions(task, positions)
+    return positions
+
+
+def _recreated_error(task: Task, where: TopicPartition, position: Position) -> GapError:
+    return gap_error(
+        task,
+        f"{where} was re-created or truncated after the sink reached offset {position.offset}",
+        where,
+    )
+
+
+class Destination:
+    """A sink, and the positions that this task last saw in it."""
+
+    def __init__(self, task: Task, sink: Sink, producer: Producer) -> None:
+        self._task = task
+        self._sink = sink
+        self._producer = producer
+        self.stored: dict[TopicPartition, Position] = {}
+
+    def load(self, partitions: list[TopicPartition]) -> Positions:
+        """Read and verify the stored positions of newly assigned partitions."""
+        found = self._sink.positions(partitions)
+        self._sink.recover(partitions)
+        positions = {where: found[where] for where in partitions if where in found}
+        verify_positions(self._task, positions)
+        for where in partitions:
+            self.stored.pop(where, None)
+        self.stored |= positions
+        return positions
+
+    def write(self, batches: list[RecordColumns], target: Positions) -> None:
+        """Write records, and advance to the target positions.
+
+        Raises:
+            FatalError: A record is invalid, and there is no dead letter topic. The records before
+                it are written.
+        """
+        pending = [(batches, target)]
+        if self._sink.writes_by_topic:
+            pending = [
+                (
+                    [each for each in batches if each.topic == topic],
+                    {where: each for where, each in target.items() if where.topic == topic},
+                )
+                for topic in {where.topic for where in target}
+            ]
+        while pending:
+            batches, target = pending.pop()
+            new = {where: each for where, each in target.items() if self.stored.get(where) != each}
+            if not new:
+                continue
+            old = {where: self.stored[where] for where in new if where in self.stored}
+            try:
+                self._sink.write(batches, old, new)
+            except InvalidRecordError as error:
+                if not batches:
+                    raise
+                first, rest = self._isolate(batches, error)
+                pending += [(rest, target), (first, positions_after(first))]
+            else:
+                self.stored |= new
+                self._task.on_progress(sum(batch.record_count for batch in batches))
+
+    def _isolate(
+        self, batches: list[RecordColumns], error: InvalidRecordError
+    ) -> tuple[list[RecordColumns], list[RecordColumns]]:
+        """Split refused records into two writes, or remove the invalid ones as dead letters."""
+        ids = [(each.topic, each.partition, offset) for each in batches for offset in each.offsets]
+        reasons = {ids[0]: str(error), **error.records} if len(ids) == 1 else error.records
+        is_invalid = [each in reasons for each in ids]
+        topic = self._task.connector.options.dead_letters
+        if topic is not None and any(is_invalid):
+            for batch in select(batches, is_invalid):
+                for record in batch.records():
+                    self._dead_letter(topic, record, reasons[record[:3]])
+            return [], select(batches, [not each for each in is_invalid])
+        if is_invalid[0]:
+            raise invalid_record_error(*ids[0], reasons[ids[0]])
+        cut = is_invalid.index(True) if any(is_invalid) else len(ids) // 2
+        is_first = [index < cut for index in range(len(ids))]
+        return select(batches, is_first), select(batches, [not each for each in is_first])
+
+    def _dead_letter(self, topic: str, record: Record, reason: str) -> None:
+        """Write a dead letter before the position passes its record, so a crash can repeat it."""
+        connector = self._task.connector
+        forms = dead_letter_forms(record, connector.group, 1, connector.redact(reason))
+        whole, pointer = forms[0], forms[-1]
+        try:
+            self._producer.send(topic, whole.value, key=whole.key, headers=whole.headers)
+        except RecordTooLargeError:
+            self._producer.send(topic, pointer.value, key=pointer.key, headers=pointer.headers)
+        self._task.status.dead_letters += 1
+        self._task.context.warn(f"invalid records of {record.topic} were written to {topic}")

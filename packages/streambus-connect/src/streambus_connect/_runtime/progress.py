@@ -1,0 +1,57 @@
+"""Measures how far a connector is behind, whether it runs or not."""
+
+from __future__ import annotations
+
+from fnmatch import fnmatchcase
+from typing import TYPE_CHECKING
+
+from streambus_client import TopicPartition
+from streambus_client.errors import GroupNotFoundError
+from streambus_connect._config.options import SinkOptions
+from streambus_connect._runtime.cluster import retained_offsets
+
+if TYPE_CHECKING:
+    from streambus_client import GroupPartitionInfo
+    from streambus_connect._runtime.task import Task
+
+NO_TOPIC = "no topic matches"
+
+
+def input_topics(task: Task) -> tuple[list[str], list[str]]:
+    """The topics that a sink reads, and its names and patterns that match none."""
+    options = task.connector.options
+    assert isinstance(options, SinkOptions)
+    topics = [each.name for each in task.admin.list_topics() if options.reads(each.name)]
+    return topics, [x for x in options.topics if not any(fnmatchcase(each, x) for each in topics)]
+
+
+def _group_partitions(task: Task) -> dict[TopicPartition, GroupPartitionInfo]:
+    try:
+        group = task.admin.describe_group(task.connector.group)
+    except GroupNotFoundError:
+        return {}
+    return {TopicPartition(each.topic, each.partition): each for each in group.partitions}
+
+
+def group_offsets(task: Task) -> dict[TopicPartition, int]:
+    """The committed offsets of a connector's group."""
+    return {where: x.offset for where, x in _group_partitions(task).items() if x.offset is not None}
+
+
+def measure(task: Task) -> None:
+    """Set the lag or the retained bytes in the task's status, and the warnings about them."""
+    status = task.status
+    try:
+        if status.kind == "source":
+            with task.plugin() as source:
+                size = source.retained_bytes()
+            status.retained_bytes, status.warnings = None if size is None else int(size), ()
+            return
+        topics, missing = input_topics(task)
+        lags = {where: x.lag for where, x in _group_partitions(task).items() if x.lag is not None}
+        retained = retained_offsets(task.admin, *topics)
+        status.lag = sum(lags.get(where, len(offsets)) for where, offsets in retained.items())
+        status.warnings = tuple(f"{NO_TOPIC} {each}; waiting for one" for each in missing)
+    except Exception as error:  # noqa: BLE001 - a plugin can raise anything
+        status.lag = status.retained_bytes = None
+        status.warnings = (f"cannot measure the backlog: {task.describe(error)}",)

@@ -1,0 +1,78 @@
+"""The threads that report a task's status to the log and to the status topic."""
+
+from __future__ import annotations
+
+import logging
+import time
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from streambus_client import ClientError
+from streambus_connect._runtime.cluster import ensure_topic
+from streambus_connect._runtime.progress import measure
+from streambus_connect._runtime.status import STATUS_INTERVAL_S, STATUS_TOPIC, describe_snapshot
+
+if TYPE_CHECKING:
+    from threading import Event
+
+    from streambus_connect._runtime.task import Task
+
+_log = logging.getLogger("streambus_connect")
+_CHECK_S = 0.5
+_PROGRESS_S = 2
+_TOPIC_CONFIG = {"cleanup_policy": "compact,delete", "retention_ms": 7 * 86_400_000}
+"""Each start of a supervisor adds keys, which retention removes."""
+
+
+def keep_measuring(task: Task, ended: Event) -> None:
+    """Keep the lag current, also after the task has failed, when it matters most."""
+    while not ended.is_set():
+        known = task.status.warnings
+        measure(task)
+        for each in task.status.warnings:
+            if each not in known and task.status.lag is not None:  # the attempts log an outage
+                _log.warning("%s", each)
+        ended.wait(STATUS_INTERVAL_S)
+
+
+def log_snapshots(task: Task, ended: Event) -> None:
+    """Log the progress of a snapshot for each new table, and then periodically."""
+    table, due_at = None, 0.0
+    while not ended.wait(_CHECK_S):
+        if (snapshot := task.context.snapshot) is None:
+            if table and task.status.state == "running":
+                _log.info("the snapshot is complete")
+            table = None
+        elif snapshot.table != table or time.monotonic() > due_at:
+            table, due_at = snapshot.table, time.monotonic() + STATUS_INTERVAL_S
+            _log.info("%s", describe_snapshot(snapshot))
+
+
+def publish(task: Task, ended: Event, has_published: Event) -> None:
+    """Publish each change of state at once, progress soon, and otherwise periodically."""
+    published: object = None
+    published_progress: object = None
+    published_at, is_last = 0.0, False
+    with task.cluster.producer() as producer:
+        while not is_last:
+            is_last = ended.wait(_CHECK_S if has_published.is_set() else 0)
+            status = task.report()
+            if is_last and task.stopping.is_set():
+                status.state = "stopped"  # also a failed task: no process is left to resume
+            summary = (status.state, status.error, status.warnings)
+            progress = (status.records, status.dead_letters, status.lag, status.snapshot)
+            interval_s = STATUS_INTERVAL_S if progress == published_progress else _PROGRESS_S
+            if summary == published and time.monotonic() < published_at + interval_s:
+                continue
+            published, published_progress, published_at = summary, progress, time.monotonic()
+            try:
+                ensure_topic(task.admin, STATUS_TOPIC, partitions=1, config=_TOPIC_CONFIG)
+                key = f"{status.name}/{status.owner}/{status.task}"
+                producer.send(STATUS_TOPIC, msgspec.json.encode(status), key=key)
+            except ClientError as error:
+                if error.retriable:
+                    published = None
+                else:
+                    task.context.warn(f"cannot publish the status: {error}")
+            has_published.set()

@@ -1,0 +1,203 @@
+"""One attempt of an at-least-once sink, whose position is its group's offsets.
+
+A failure pauses all workers, and then one record at a time probes the destination. With a backoff
+for each record alone, the rate of requests would grow with the backlog.
+"""
+
+from __future__ import annotations
+
+import math
+import threading
+import time
+from typing import TYPE_CHECKING
+
+from streambus_client import GiveUp, Postpone, Retry, RetryAfter
+from streambus_connect._plugin import Position
+from streambus_connect._runtime.checkpoints import checkpoint_topic
+from streambus_connect._runtime.cluster import ensure_topic, retained_offsets
+from streambus_connect._runtime.destination import (
+    gap_error,
+    initial_positions,
+    invalid_record_error,
+    verify_positions,
+)
+from streambus_connect.errors import ConfigError, FatalError, InvalidRecordError
+
+if TYPE_CHECKING:
+    from streambus_client import Record, TopicPartition
+    from streambus_connect._config.options import RecordSinkOptions
+    from streambus_connect._plugin import RecordSink
+    from streambus_connect._runtime.task import Task
+
+_POLL_S = 0.2
+_REPORT_INTERVAL_S = 30
+"""How often an outage's error is updated. Its text may differ for each record."""
+_BACKOFF = Retry(wait_ms=100, wait_ms_max=10_000)
+
+
+def run_record_sink(task: Task, options: RecordSinkOptions) -> None:
+    """Run until the task is stopped, or an error ends the attempt."""
+    with task.plugin() as sink:
+        _Attempt(task, options, sink).run()
+
+
+def _key(where: TopicPartition) -> bytes:
+    return f"{where.topic}/{where.partition}".encode()
+
+
+def begun_partitions(task: Task, partitions: list[TopicPartition]) -> set[TopicPartition]:
+    """Select the partitions that the sink's checkpoint topic lists as begun."""
+    batches = task.cluster.read(retained_offsets(task.admin, checkpoint_topic(task.connector.name)))
+    keys = {key for batch in batches for key in batch.keys}
+    return {where for where in partitions if _key(where) in keys}
+
+
+class _SharedBackoff:
+    """Decides when a call may begin. Calls that began before the last failure prove nothing."""
+
+    def __init__(self) -> None:
+        self._calls = self._failures = 0
+        self._failed_at = self.resume_at = -math.inf
+
+    def begin(self, now: float) -> bool:
+        is_allowed = now >= self.resume_at and not (self._failures and self._calls)
+        self._calls += is_allowed
+        return is_allowed
+
+    def on_success(self, began_at: float) -> None:
+        self._calls -= 1
+        if began_at > self._failed_at:
+            self._failures = 0
+
+    def on_failure(self, began_at: float, now: float, wait_s_min: float) -> None:
+        self._calls -= 1
+        self._failures += began_at > self._failed_at
+        self._failed_at = now
+        self.resume_at = max(self.resume_at, now + max(_BACKOFF.wait_s(self._failures), wait_s_min))
+
+
+class _Attempt:
+    def __init__(self, task: Task, options: RecordSinkOptions, sink: RecordSink) -> None:
+        self._task, self._options, self._sink = task, options, sink
+        self._lock = threading.Condition()  # guards the attributes below, and the task's status
+        self._backoff = _SharedBackoff()
+        self._failures: dict[tuple[str, int, int], int] = {}  # of the records that await a retry
+        self._reported_at = -math.inf
+        self._fatal: Exception | None = None
+        self._consumer = task.cluster.consumer(
+            *options.topics,
+            group=task.connector.group,
+            wait_for_topics=True,
+            on_assigned=self._on_assigned,
+        )
+
+    def run(self) -> None:
+        task, options, consumer = self._task, self._options, self._consumer
+        dead_letters = task.status.dead_letters
+        with (
+            consumer,
+            consumer.running(
+                self._handle,
+                workers=options.workers,
+                order="key" if options.workers > 1 else "partition",
+                dead_letters=options.dead_letters,
+            ),
+        ):
+            while not task.stopping.wait(_POLL_S):
+                health = consumer.health()
+                task.status.dead_letters = dead_letters + health.dead_letters
+                if self._fatal:
+                    raise self._fatal
+                if health.state == "failed":
+                    break
+                if health.state != "stalled":  # waiting for a Retry-After is no stall
+                    task.active_at = time.monotonic()
+                with self._lock:
+                    if not {each[:2] for each in self._failures}.intersection(health.partitions):
+                        task.on_idle(consumer)
+
+    def _on_assigned(self, partitions: list[TopicPartition]) -> None:
+        """Detect gaps. Offsets vanish with their topic, so a topic lists the partitions begun."""
+        task, consumer = self._task, self._consumer
+        with self._lock:  # another member may have delivered these records
+            self._failures = {at: n for at, n in self._failures.items() if at[:2] not in partitions}
+        topic = checkpoint_topic(task.connector.name)
+        ensure_topic(task.admin, topic, partitions=1, config={"cleanup_policy": "compact"})
+        keys = {where: _key(where) for where in partitions if self._options.reads(where.topic)}
+        begun = begun_partitions(task, partitions)
+        offsets = consumer.committed()
+        verify_positions(task, {each: Position(offsets[each]) for each in keys if each in offsets})
+        for where, offset in offsets.items():
+            initial_offset = self._options.initial_offset(*where)
+            if where in keys and where not in begun and initial_offset not in (None, offset):
+                problem = f"differs from the group's offset {offset} in {where}"
+                raise ConfigError("initial_position", f"{problem}; remove it, or use `reset`")
+        new = [where for where in keys if where not in offsets]
+        if lost := [where for where in new if where in begun]:
+            raise gap_error(
+                task, f"{lost[0]} was re-created, or the group has lost its offset", lost[0]
+            )
+        if new:
+            retained = retained_offsets(task.admin, *{where.topic for where in new})
+            initial = initial_positions(task, self._options, new)
+            for where in new:
+                consumer.seek(*where, initial.get(where, Position(retained[where].start)).offset)
+            consumer.commit()
+            offsets = consumer.committed()
+        if added := [key for where, key in keys.items() if where in offsets and where not in begun]:
+            with task.cluster.producer() as producer:
+                producer.submit_many(topic, [b'{"version":1}'] * len(added), added).result()
+
+    def _handle(self, record: Record) -> None:
+        """Raise only `Postpone`, which is silent and has no limit, or `GiveUp`."""
+        if not self._options.reads(record.topic):
+            return
+        task, began_at = self._task, self._begin()
+        try:
+            self._sink.handle(record)
+        except InvalidRecordError as error:
+            if (topic := self._options.dead_letters) is None:
+                self._fatal = invalid_record_error(*record[:3], str(error))
+                raise Postpone(_POLL_S) from None
+            self._finish(record, began_at, delivered=0)
+            task.context.warn(f"invalid records of {record.topic} were written to {topic}")
+            raise GiveUp(task.describe(error)) from None
+        except FatalError as error:
+            self._fatal = error
+            raise Postpone(_POLL_S) from None
+        except Exception as error:  # noqa: BLE001 - a plugin can raise anything
+            raise Postpone(self._on_failure(record, began_at, error)) from None
+        self._finish(record, began_at, delivered=1)
+
+    def _begin(self) -> float:
+        """Wait only briefly, because a record in progress delays rebalances and the shutdown."""
+        deadline = time.monotonic() + 1
+        with self._lock:
+            while (now := time.monotonic()) < deadline and not self._fatal:
+                if self._backoff.begin(now):
+                    return now
+                resume_at = self._backoff.resume_at
+                self._lock.wait((resume_at if now < resume_at < deadline else deadline) - now)
+        raise Postpone(_POLL_S)
+
+    def _finish(self, record: Record, began_at: float, delivered: int) -> None:
+        with self._lock:
+            self._backoff.on_success(began_at)
+            self._failures.pop(record[:3], None)
+            self._task.status.records += delivered
+            self._lock.notify_all()
+
+    def _on_failure(self, record: Record, began_at: float, error: BaseException) -> float:
+        """Return the record's own delay, which grows even while other records succeed."""
+        task, wait_s = self._task, 0.0
+        if isinstance(error, RetryAfter):
+            wait_s, error = error.seconds, error.__cause__ or error
+        with self._lock:
+            task.attempt_at = now = time.monotonic()  # so that the state does not flap
+            self._backoff.on_failure(began_at, now, wait_s)
+            failures = self._failures[record[:3]] = self._failures.get(record[:3], 0) + 1
+            if task.status.state != "retrying" or now > self._reported_at + _REPORT_INTERVAL_S:
+                task.on_error(error)
+                self._reported_at = now
+            self._lock.notify_all()
+        return _BACKOFF.wait_s(failures)

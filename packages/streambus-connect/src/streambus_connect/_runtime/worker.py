@@ -1,0 +1,56 @@
+"""Repeats a task's attempts until it is stopped or fails."""
+
+from __future__ import annotations
+
+import time
+from typing import TYPE_CHECKING
+
+from streambus_client.errors import OffsetOutOfRangeError
+from streambus_connect._config.options import BatchSinkOptions, RecordSinkOptions, SourceOptions
+from streambus_connect._runtime.cluster import ensure_topic
+from streambus_connect._runtime.destination import gap_error
+from streambus_connect._runtime.record_sink import run_record_sink
+from streambus_connect._runtime.sink import run_sink
+from streambus_connect._runtime.source import run_source
+from streambus_connect.errors import FatalError
+
+if TYPE_CHECKING:
+    from streambus_connect._runtime.task import Task
+
+_BACKOFF_S, _BACKOFF_S_MAX = 0.1, 10.0
+
+
+def run_task(task: Task) -> None:
+    """Return when the task's state is ``stopped`` or ``failed``."""
+    backoff_s = _BACKOFF_S
+    while not task.stopping.is_set():
+        task.attempt_at = time.monotonic()
+        try:
+            _attempt(task)
+        except FatalError as error:
+            task.on_error(error, "failed")
+            return
+        except Exception as error:  # noqa: BLE001 - a plugin can raise anything
+            backoff_s = min(2 * backoff_s, _BACKOFF_S_MAX) if task.failures else _BACKOFF_S
+            task.on_error(error)
+        task.context.snapshot = None
+        task.stopping.wait(backoff_s)
+    task.status.state = "stopped"
+
+
+def _attempt(task: Task) -> None:
+    options = task.connector.options
+    if isinstance(options, SourceOptions):
+        run_source(task, options)
+        return
+    # A sink's input topics are left to their writer, which knows the partitions and settings.
+    if options.dead_letters is not None:
+        ensure_topic(task.admin, options.dead_letters)
+    try:
+        if isinstance(options, BatchSinkOptions):
+            run_sink(task, options)
+        else:
+            assert isinstance(options, RecordSinkOptions)
+            run_record_sink(task, options)
+    except OffsetOutOfRangeError as error:
+        raise gap_error(task, str(error), error.subject) from error

@@ -1,0 +1,1 @@
+"""The `sql` sink, which writes records into PostgreSQL tables. Start with `sink`."""

@@ -1,0 +1,209 @@
+"""The statements that write converted rows to one table. Rows travel as one JSON parameter."""
+# ruff: noqa: S608 - names are quoted, and types come from the catalog
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from itertools import groupby
+from typing import TYPE_CHECKING
+
+import psycopg
+from psycopg.errors import ExclusionViolation, InsufficientPrivilege, UniqueViolation
+
+from streambus_connect._rows.changes import Change, Effect, Row, merge, refuse, to_json
+from streambus_connect._rows.reader import MALFORMED, from_json
+from streambus_connect._sql.database import Column, Database, Table, quoted
+from streambus_connect._sql.literals import array_items, composite_fields
+from streambus_connect._sql.values import checked_text
+from streambus_connect.errors import InvalidRecordError
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator, Sequence
+
+_COMMON = ("bool", "int", "float", "numeric", "text", "varchar", "bytea", "uuid", "date", "time")
+"""Prefixes of types that report bad input as a data exception. Others use any class of error."""
+
+
+class Writer:
+    """Writes within the caller's transaction. ``t`` is the table, and ``s`` the given rows."""
+
+    def __init__(self, database: Database, table: Table, key: Sequence[str]) -> None:
+        self._database, self._table, self._key = database, table, key
+        self._same_key = " AND ".join("t.{0} = s.{0}".format(quoted([each])) for each in key)
+
+    def checked(self, rows: Iterable[Row]) -> Iterator[tuple[tuple[str, ...], str, str]]:
+        """Group rows by their fields, and refuse values that a column would change.
+
+        Yields:
+            The fields, the SQL of the relation ``s``, and its parameter.
+        """
+        groups = defaultdict(list)
+        for row in rows:
+            groups[tuple(row)].append(row)
+        for names, group in groups.items():
+            columns, data = [self._table.columns[each] for each in names], to_json(group).decode()
+            fields = ", ".join(f"{quoted([each])} text" for each in names) or "none text"
+            texts = f"json_to_recordset($1) AS j ({fields})"
+            tests = {
+                each: f"bool_or({each.changes_value or f'num_nulls({each.value}) < 0'})"
+                for each in columns
+                if each.changes_value or each.composite or not each.base.startswith(_COMMON)
+            }
+            query = f"SELECT array[{', '.join(tests.values())}] FROM {texts}"
+            try:
+                results = self._database.value(query, data) if tests else ()
+            except (psycopg.OperationalError, InsufficientPrivilege):
+                raise
+            except psycopg.DatabaseError as error:
+                if self._database.closed:
+                    raise
+                raise InvalidRecordError(str(error.diag.message_primary)) from error
+            for column, is_changed in zip(tests, results, strict=True):
+                if is_changed:
+                    raise InvalidRecordError(
+                        f"{column.name} would be rounded or truncated to fit {column.declared}"
+                    )
+                if column.composite:
+                    self._check_fields(column, [row[column.name] for row in group])
+            values = ", ".join(f"{each.value} AS {quoted([each.name])}" for each in columns)
+            yield names, f"(SELECT {values} FROM {texts}) s", data
+
+    def _check_fields(self, column: Column, texts: list[str | None]) -> None:
+        """Check a column's composite values as if they were the rows of a table."""
+        kind, rows = self._database.describe(str(column.composite)), []
+        try:
+            for text in filter(None, texts):
+                for item in array_items(text) if column.delimiter else [text]:
+                    row = {
+                        field.name: value and checked_text(field, value)
+                        for field, value in zip(
+                            kind.columns.values(), composite_fields(item), strict=False
+                        )
+                        if field.base != "money"  # its text depends on the locale
+                    }
+                    rows.append(row)
+        except MALFORMED as error:
+            raise InvalidRecordError(f"{column.name} has an invalid field: {error}") from error
+        list(Writer(self._database, kind, ()).checked(rows))
+
+    def _insert(self, names: Sequence[str], source: str) -> str:
+        names = [each for each in names if not self._table.columns[each].is_generated]  # of the key
+        columns = f"({quoted(names)})" if names else ""
+        target = f"{self._table.name} AS t {columns} OVERRIDING SYSTEM VALUE"
+        return f"INSERT INTO {target} SELECT {quoted(names)} FROM {source}"
+
+    def write_unkeyed(self, changes: list[Change]) -> None:
+        """Insert new rows, and delete one equal row for each old row."""
+        if all(each.before is None for each in changes):
+            self._append(each.row for each in changes if each.row is not None)
+            return
+        for _, run in groupby(changes, lambda each: tuple(each.before or each.row or ())):
+            counts: Counter[bytes] = Counter()
+            for each in run:
+                if each.before is not None:
+                    counts[to_json(each.before)] -= 1
+                if each.row is not None:
+                    counts[to_json((each.before or {}) | each.row)] += 1
+            self._delete_equal(list(map(from_json, (-counts).elements())))
+            self._append(map(from_json, counts.elements()))
+
+    def _append(self, rows: Iterable[Row]) -> None:
+        for names, source, data in self.checked(rows):
+            self._database.execute(self._insert(names, source), [data])
+
+    def _delete_equal(self, rows: list[Row]) -> None:
+        """Compare rows as text, because some types have no equality, and NULL must match."""
+        count, table = 0, self._table.name
+        for names, source, data in self.checked(rows):
+            whole = f"ROW({quoted(names)})::text AS whole"
+            statement = f"""
+                DELETE FROM {table} t USING (
+                    SELECT part, id, row_number() OVER (PARTITION BY whole) <= copies AS is_old
+                    FROM (SELECT tableoid AS part, ctid AS id, {whole} FROM {table}) stored JOIN
+                    (SELECT {whole}, count(*) AS copies FROM {source} GROUP BY 1) s USING (whole)
+                ) s WHERE s.is_old AND t.tableoid = s.part AND t.ctid = s.id"""
+            count += self._database.execute(statement, [data]).rowcount
+        if count < len(rows):
+            raise InvalidRecordError(f"{table} has no key, and no row equal to the old row")
+
+    def write_keyed(self, changes: list[Change]) -> None:
+        """Write the last state of each key."""
+        superseded: list[Effect] = []
+        effects = merge(changes, self._key, superseded)
+        if any(type(value) is not int for each in effects for value in each.key.values()):
+            [(_, source, data)] = self.checked(each.key for each in effects)
+            query = f"SELECT count(*) FROM (SELECT DISTINCT * FROM {source}) keys"
+            if self._database.value(query, data) < len(effects):  # such as 1 and "1"
+                raise InvalidRecordError("a key has two spellings")  # bisection separates them
+        if blocked := self._try(effects):
+            self._reorder(blocked, superseded)
+
+    def _reorder(self, blocked: list[tuple[Effect, str]], superseded: list[Effect]) -> None:
+        """Write rows whose unique values other rows of the batch still hold.
+
+        Where rows have swapped values, one of them first takes an earlier state, as in the source.
+        """
+        states = defaultdict(list)
+        for each in [*superseded, *(effect for effect, _ in blocked)]:
+            states[to_json(each.key)].append(each)
+        while blocked:
+            count, blocked = len(blocked), self._try([effect for effect, _ in blocked])
+            pending = [(states[to_json(effect.key)], reason) for effect, reason in blocked]
+            if len(blocked) == count and not sum(self._advance(each) for each, _ in pending):
+                refuse({each[0].origin: reason for each, reason in pending})
+
+    def _advance(self, states: list[Effect]) -> bool:
+        """Write the latest intermediate state of a key that is possible."""
+        for index in reversed(range(len(states) - 1)):
+            if not self._try([states[index]]):
+                del states[: index + 1]
+                return True
+        return False
+
+    def _try(self, effects: list[Effect]) -> list[tuple[Effect, str]]:
+        """Write effects, except for those that conflict with another row."""
+        try:
+            with self._database.transaction():
+                self._apply(effects)
+        except (UniqueViolation, ExclusionViolation) as error:
+            if half := len(effects) // 2:
+                return self._try(effects[:half]) + self._try(effects[half:])
+            return [(effects[0], str(error.diag.message_primary))]
+        return []
+
+    def _apply(self, effects: list[Effect]) -> None:
+        for _, source, data in self.checked(each.key for each in effects if each.deletes):
+            statement = f"DELETE FROM {self._table.name} t USING {source} WHERE {self._same_key}"
+            self._database.execute(statement, [data])
+        for is_partial in (True, False):
+            rows = (each.row for each in effects if each.row and each.is_partial == is_partial)
+            for names, source, data in self.checked(rows):
+                self._upsert(names, source, data, inserts=not is_partial)
+
+    def _upsert(self, names: Sequence[str], source: str, data: str, *, inserts: bool) -> None:
+        table, execute = self._table, self._database.execute
+        stored = f"SELECT FROM {table.name} t WHERE {self._same_key}"
+        updated = []
+        for name in (each for each in names if each not in self._key):
+            column = quoted([name])
+            differs = f"SELECT 1 FROM {source} WHERE EXISTS ({stored} AND t.{column} <> s.{column})"
+            if not table.columns[name].is_always_identity:
+                updated.append(column)
+            elif self._database.value(differs, data):
+                raise InvalidRecordError(f"{name} is GENERATED ALWAYS, so it cannot be updated")
+        # ON CONFLICT checks the constraints of the proposed row, even if it then updates another.
+        is_whole = all(each.is_generated or each.name in names for each in table.columns.values())
+        indexes = table.indexes_on(self._key)
+        is_immediate = bool(indexes) and all(each.is_immediate for each in indexes)
+        insert = self._insert(names, source)
+        if not (inserts and is_whole and is_immediate):
+            if changed := ", ".join(f"{each} = s.{each}" for each in updated):
+                update = f"UPDATE {table.name} t SET {changed} FROM {source}"
+                execute(f"{update} WHERE {self._same_key}", [data])
+            insert += f" WHERE NOT EXISTS ({stored})"
+        if is_immediate:
+            changed = ", ".join(f"{each} = excluded.{each}" for each in updated)
+            action = f"UPDATE SET {changed}" if changed else "NOTHING"
+            insert += f" ON CONFLICT ({quoted(self._key)}) DO {action}"
+        if inserts:
+            execute(insert, [data])

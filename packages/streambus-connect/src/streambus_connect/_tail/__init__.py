@@ -1,0 +1,1 @@
+"""The ``tail`` source: ``tracker`` follows files through rotation, and ``file`` reads lines."""

@@ -1,0 +1,203 @@
+"""Recognizes one file, and reads its complete lines. An incomplete line stays on disk."""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import re
+import stat
+import sys
+import time
+from codecs import BOM_UTF8
+from contextlib import suppress
+from functools import partial
+from itertools import accumulate, repeat
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from xxhash import xxh3_64_hexdigest
+
+from streambus_connect._plugin import SourceRecord
+from streambus_connect.errors import ConnectError
+
+if TYPE_CHECKING:
+    from streambus_connect._tail.position import Cursor
+
+_SAMPLE_BYTES = 512
+_CHUNK_BYTES = 256 * 1024
+LINE_BYTES_MAX = 16 * 1024 * 1024
+"""No topic accepts more. The runtime refuses shorter lines that exceed the topic's limit."""
+_QUIET_S = 30
+"""How long a writer may take to finish its line in a rotated file."""
+_FS_IOC_GETVERSION = 0x80087601
+_NOT_LINES = re.compile(
+    rb"\x1f[\x8b\x9d]|BZh\d1AY&SY|\xfd7zXZ|\x28\xb5\x2f\xfd|\x04\x22\x4d\x18|PK\x03\x04"
+    rb"|\xff\xfe|(\0\0)?\xfe\xff"
+)
+"""The signatures of gzip, compress, bzip2, xz, zstd, lz4 and zip; the BOMs of UTF-16 and UTF-32."""
+_DEFAULTS = [repeat(SourceRecord._field_defaults[name]) for name in SourceRecord._fields[4:]]
+_new_record = partial(tuple.__new__, SourceRecord)  # the constructor is a slow Python function
+
+
+class UnsupportedFileError(ConnectError):
+    """A file cannot be split at line feeds."""
+
+
+class _Origin(tuple[str, int]):
+    __slots__ = ()
+
+    def __str__(self) -> str:
+        return f"{self[0]} at byte {self[1]}"
+
+
+def _generation(descriptor: int) -> int:
+    with suppress(OSError):
+        if sys.platform == "linux":
+            return int.from_bytes(fcntl.ioctl(descriptor, _FS_IOC_GETVERSION, bytes(8)), "little")
+    return 0
+
+
+def _stamp(status: os.stat_result) -> tuple[int, ...]:
+    return status.st_dev, status.st_size, status.st_ctime_ns
+
+
+class TailedFile:
+    """A cursor and its file.
+
+    Attributes:
+        descriptor: -1 while the file is closed.
+        has_unread: Whether `read` may find more lines.
+        is_rotated: Whether the file has left the cursor's name.
+    """
+
+    def __init__(self, cursor: Cursor) -> None:
+        self.cursor = cursor
+        self.descriptor = -1
+        self.has_unread = self.is_rotated = self._is_quiet = False
+        self._stamp: tuple[int, ...] = ()
+        self._changed_at = 0.0
+
+    @property
+    def is_finished(self) -> bool:
+        """Whether the file is read to its end, and has not changed for a while."""
+        return self._is_quiet and not self.has_unread
+
+    def open(self, path: str) -> bool:
+        """Open a path, if it leads to the cursor's file."""
+        cursor = self.cursor
+        try:  # a FIFO may have replaced the file, and must not block
+            self.descriptor = os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_NOCTTY)
+        except FileNotFoundError:
+            return False
+        status = os.fstat(self.descriptor)
+        if status.st_ino == cursor.inode and stat.S_ISREG(status.st_mode):
+            if (generation := _generation(self.descriptor)) and cursor.generation:
+                is_same = generation == cursor.generation
+            elif cursor.offset:
+                is_same = path == cursor.path or self.is_intact()
+            else:  # only the name can show that no unrelated file has reused the inode
+                is_same = path.startswith(str(Path(cursor.path).with_suffix("")))
+            if is_same:
+                cursor.generation = generation
+                return True
+        self.close()
+        return False
+
+    def close(self) -> None:
+        """Release the descriptor, if there is one."""
+        descriptor, self.descriptor = self.descriptor, -1
+        if descriptor >= 0:
+            os.close(descriptor)
+
+    def is_at(self, path: str, status: os.stat_result) -> bool:
+        """Whether a path leads to this file. A file that has changed is left open."""
+        if self.descriptor >= 0:
+            return os.path.samestat(status, os.fstat(self.descriptor))
+        is_unchanged = _stamp(status) == self._stamp
+        return status.st_ino == self.cursor.inode and (is_unchanged or self.open(path))
+
+    def observe(self, status: os.stat_result, *, is_rotated: bool) -> bool:
+        """Note the file's present state; return False if it was truncated."""
+        if has_changed := _stamp(status) != self._stamp:
+            if not self.is_intact():
+                return False
+            self._stamp, self.cursor.modified_ns = _stamp(status), status.st_mtime_ns
+        if has_changed or is_rotated != self.is_rotated:
+            self._changed_at = time.time()
+        is_quiet = time.time() > self._changed_at + _QUIET_S
+        if has_changed or is_quiet != self._is_quiet:
+            self.cursor.unread_bytes = max(status.st_size - self.cursor.offset, 0)
+            self.has_unread = self.cursor.unread_bytes > 0
+        self._is_quiet, self.is_rotated, self.cursor.missing_since_s = is_quiet, is_rotated, None
+        return True
+
+    def suspend(self) -> None:
+        """Stop reading until the next scan has examined the file."""
+        self._stamp, self.has_unread, self._is_quiet = (), False, False
+
+    def _samples(self) -> tuple[bytes, bytes]:
+        size = min(offset := self.cursor.offset, _SAMPLE_BYTES)
+        return os.pread(self.descriptor, size, 0), os.pread(self.descriptor, size, offset - size)
+
+    def is_intact(self, samples: tuple[bytes, bytes] | None = None) -> bool:
+        """Whether the file still has the bytes that were read."""
+        fingerprint = xxh3_64_hexdigest(b"".join(samples or self._samples()))
+        return not self.cursor.offset or fingerprint == self.cursor.fingerprint
+
+    def seek_line(self, offset: int) -> None:
+        """Move to the start of the line that contains an offset."""
+        end = 0
+        while offset and not end:
+            size = min(offset, _CHUNK_BYTES)
+            offset -= size
+            end = os.pread(self.descriptor, size, offset).rfind(b"\n") + 1
+        self.cursor.offset, self.cursor.unread_bytes = offset + end, 0
+        self.cursor.fingerprint = xxh3_64_hexdigest(b"".join(self._samples()))
+
+    def read(self, topic: str, key: bytes | None, lines_max: int) -> list[SourceRecord]:
+        """Read the lines of one chunk, and advance the cursor."""
+        cursor, size = self.cursor, _CHUNK_BYTES
+        data = os.pread(self.descriptor, size, cursor.offset)
+        while len(data) == size < LINE_BYTES_MAX and b"\n" not in data and not cursor.is_skipping:
+            data = os.pread(self.descriptor, size := 4 * size, cursor.offset)
+        status = os.fstat(self.descriptor)
+        head, tail = self._samples()  # after the data, to detect a truncation during the read
+        if not self.is_intact((head, tail)):
+            self.suspend()
+            return []
+        if not head and _NOT_LINES.match(data):
+            raise UnsupportedFileError(f"{cursor.path} is compressed, UTF-16 or UTF-32")
+
+        records = []
+        if cursor.is_skipping:
+            end = data.find(b"\n") + 1
+            used, cursor.is_skipping = end or len(data), not end
+        elif data.startswith(b"\0") and not tail.strip(b"\0"):
+            # After a truncation, a writer without O_APPEND leaves a hole at the file's start.
+            used = len(data) - len(data.lstrip(b"\0"))
+        elif not head and data.startswith(BOM_UTF8):
+            used = len(BOM_UTF8)
+        elif len(data) == LINE_BYTES_MAX and b"\n" not in data:
+            origin, error = _Origin((cursor.path, cursor.offset)), "the line has 16 MiB or more"
+            records = [SourceRecord(topic, b"", key, origin, error=error)]
+            used, cursor.is_skipping = len(data), True
+        else:
+            lines = data.split(b"\n", lines_max)
+            used = len(data) - len(lines.pop())
+            is_abandoned = self.is_rotated and self._is_quiet and _stamp(status) == self._stamp
+            if data and not lines and is_abandoned:
+                lines, used = [data], len(data)
+            offsets = accumulate([len(line) + 1 for line in lines], initial=cursor.offset)
+            origins = map(_Origin, zip(repeat(cursor.path), offsets))
+            if b"\r" in data:
+                lines = [line.removesuffix(b"\r") for line in lines]
+            rows = zip(repeat(topic), lines, repeat(key), origins, *_DEFAULTS, strict=False)
+            records = list(map(_new_record, rows))
+
+        head += data[: min(used, _SAMPLE_BYTES - len(head))]
+        tail += data[max(used - _SAMPLE_BYTES, 0) : used]
+        cursor.offset, cursor.modified_ns = cursor.offset + used, status.st_mtime_ns
+        cursor.fingerprint = xxh3_64_hexdigest(head + tail[-_SAMPLE_BYTES:])
+        self.has_unread = used > 0 and (used < len(data) or len(data) == size)
+        cursor.unread_bytes = max(status.st_size - cursor.offset, 0) if self.has_unread else 0
+        return records

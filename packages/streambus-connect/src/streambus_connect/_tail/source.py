@@ -1,0 +1,209 @@
+"""The ``tail`` source: its settings, and the order in which files are read."""
+
+from __future__ import annotations
+
+import glob
+import os
+import socket
+import time
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import lru_cache
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, Literal
+
+from msgspec import Meta
+
+from streambus_client.errors import NotAllowedError, TopicNotFoundError
+from streambus_connect._config.options import check_topic_name
+from streambus_connect._plugin import Context, Finding, Json, Limits, Reset, Source, SourceRecord
+from streambus_connect._tail.file import LINE_BYTES_MAX, TailedFile
+from streambus_connect._tail.position import FileStreamOffset, decode_position, encode_position
+from streambus_connect._tail.tracker import Tracker, matching_files, name_matches
+from streambus_connect.errors import ConfigError, FatalError, GapError, OutageError
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+
+_INCOMPLETE = "the last line of {} waits for its ending; end each line with LF or CRLF"
+
+
+@dataclass(frozen=True, kw_only=True)
+class TailSettings:
+    """The settings of a ``tail`` source; docs/connect/tail.md describes them."""
+
+    paths: Annotated[tuple[Annotated[str, Meta(pattern=r"^[^\0]+$")], ...], Meta(min_length=1)]
+    topic: str
+    key: Literal["path", "none"] = "path"
+
+    def __post_init__(self) -> None:
+        check_topic_name("topic", self.topic)
+
+
+def _line_at_characters(path: Path, count: int) -> tuple[int | None, bytes]:
+    """The byte offset after that many UTF-16 units, if a line ends there, and the line."""
+    line = b"\n"
+    with path.open("rb") as file:
+        while count > 0 and (line := file.readline(LINE_BYTES_MAX)):
+            count -= len(line.decode(errors="replace").encode("utf-16-le")) // 2
+        end = file.tell() if count == 0 and line.endswith(b"\n") else None
+    return end, line.decode(errors="replace").rstrip("\r\n").encode()
+
+
+class TailSource(Source):
+    """Writes each complete line of the matching files as a record."""
+
+    settings: TailSettings
+
+    def __init__(self, settings: TailSettings, context: Context) -> None:
+        super().__init__(settings, context)
+        folder = glob.escape(str(context.folder))
+        self._patterns = [str(folder / Path(each).expanduser()) for each in settings.paths]
+        # Each scan repeats its warnings, and the context remembers only a few.
+        self._warn: Callable[[str], None] = lru_cache(10_000)(context.warn)
+        self._tracker = Tracker(self._patterns, self._warn)
+        self._turns: dict[str, list[TailedFile]] = {}  # files with unread lines, by name
+        self._scan_at = 0.0
+
+    def open(self, position: Json | None) -> None:
+        """Find the files of a position."""
+        stored = decode_position(position)
+        known = list(map(TailedFile, stored.files))
+        begun = {each for each in known if each.cursor.offset and not each.cursor.missing_since_s}
+        self._tracker.files = known
+        self._tracker.scan()
+        # A container's host name changes with each start, so the files decide.
+        found = {each for each in self._tracker.files if each.cursor.missing_since_s is None}
+        if stored.host != socket.gethostname() and begun and not begun & found:
+            raise FatalError(
+                f"the position describes files of the host {stored.host}; give each host's"
+                " connector its own name, or run"
+                f" `streambus connect reset FILE {self.context.name} --to earliest`"
+            )
+        self._refuse_gaps()
+        if stored.filestream:
+            self._take_over(stored.filestream)
+        for pattern in self._patterns:
+            # During a rotation, only the renamed file exists.
+            is_tracked = any(name_matches(each.cursor.name, pattern) for each in found)
+            if not is_tracked and not matching_files(pattern):
+                self._warn(f"no file matched {pattern} at the start; check paths and permissions")
+
+    def _refuse_gaps(self) -> None:
+        if gaps := self._tracker.gaps:
+            others = f", as are lines of {len(gaps) - 1} more files" if gaps[1:] else ""
+            raise GapError(
+                f"{gaps[0].unread_bytes} unread bytes after byte {gaps[0].offset} of {gaps[0].path}"
+                f" are gone{others}; to continue without them, run"
+                f" `streambus connect reset FILE {self.context.name} --accept-gap`"
+            )
+
+    def _take_over(self, offset: FileStreamOffset) -> None:
+        path = (self.context.folder / offset.filename).resolve()
+        if path.stat().st_size < offset.position:
+            raise GapError(f"{path} ends before initial_position; remove that to read it whole")
+        file = next((each for each in self._tracker.files if each.cursor.path == str(path)), None)
+        if file is None:
+            raise ConfigError("initial_position", f"names {path}; add it to paths, and allow reads")
+        # FileStreamSource counts characters, but each of its restarts takes that count as bytes.
+        # So the count as bytes can repeat lines, and as characters it could skip some.
+        end, line = _line_at_characters(path, offset.position)
+        if end == offset.position or (end and line in self._last_values()):
+            self._seek(file, end)
+        else:
+            self._seek(file, offset.position)
+            self.context.warn(f"cannot verify initial_position in {path}; some lines may repeat")
+
+    def _last_values(self) -> list[bytes | None]:
+        with suppress(TopicNotFoundError, NotAllowedError):
+            return [each.value for each in self.context.last_records(self.settings.topic)]
+        return []
+
+    def _seek(self, file: TailedFile, offset: int | None = None) -> int:
+        """Move to the line at an offset, or at the end; return the distance to its start."""
+        with self._tracker.using(file):
+            if file.descriptor >= 0 or file.open(file.cursor.path):
+                offset = os.fstat(file.descriptor).st_size if offset is None else offset
+                file.seek_line(offset)
+                return offset - file.cursor.offset
+        raise OutageError(f"cannot open {file.cursor.path}; try again")
+
+    def read(self, limits: Limits) -> tuple[list[SourceRecord], Json]:
+        """Read a chunk of each name in turn. A name's rotated files come first."""
+        if time.monotonic() >= self._scan_at:
+            self._scan()
+        records: list[SourceRecord] = []
+        size_bytes = 0
+        while self._turns and len(records) < limits.records_max and size_bytes < limits.bytes_max:
+            files = self._turns.pop(name := next(iter(self._turns)))
+            file, offset = files[0], files[0].cursor.offset
+            records += self._read_chunk(file, limits.records_max - len(records))
+            size_bytes += file.cursor.offset - offset
+            if file.has_unread:
+                self._turns[name] = files
+            elif files[1:] and not file.cursor.unread_bytes:  # else it has moved since the scan
+                self._turns[name] = files[1:]
+        return records, self._position()
+
+    def _scan(self) -> None:
+        self._tracker.scan()
+        self._refuse_gaps()
+        self._scan_at = time.monotonic() + self._tracker.interval_s()
+        turns: dict[str, list[TailedFile]] = {name: [] for name in self._turns}
+        for file in self._tracker.files:
+            if file.has_unread:
+                turns.setdefault(file.cursor.name, []).append(file)
+        self._turns = {name: files for name, files in turns.items() if files}
+
+    def _read_chunk(self, file: TailedFile, lines_max: int) -> list[SourceRecord]:
+        with self._tracker.using(file):
+            if file.descriptor >= 0 or file.open(file.cursor.path):
+                key = os.fsencode(file.cursor.name) if self.settings.key == "path" else None
+                records = file.read(self.settings.topic, key, lines_max)
+                if file.is_finished and not records:
+                    self._warn(_INCOMPLETE.format(file.cursor.path))
+                return records
+            file.suspend()
+        return []
+
+    def _position(self) -> Json:
+        return encode_position(socket.gethostname(), [each.cursor for each in self._tracker.files])
+
+    def topics(self) -> list[str]:
+        """The topic to write to."""
+        return [self.settings.topic]
+
+    def check(self, position: Json | None) -> Iterator[Finding]:
+        """Report patterns without files, and files that cannot be read to their end."""
+        problems: list[str] = []
+        self._warn, self._tracker = problems.append, Tracker(self._patterns, problems.append)
+        self.open(position)
+        for file in [each for each in self._tracker.files if each.has_unread]:
+            count = len(problems)
+            self._read_chunk(file, 1)
+            if len(problems) == count and self._seek(file):
+                self._warn(_INCOMPLETE.format(file.cursor.path))
+        for each in dict.fromkeys(problems):
+            problem, _, remedy = each.rpartition("; ")
+            yield Finding(problem, remedy, is_error=problem.startswith("cannot read"))
+
+    def reset(self, position: Json | None, request: Reset) -> Json | None:
+        """``latest`` skips the complete lines of all files, and ``accept-gap`` only lost ones."""
+        if request.action == "accept-gap":
+            self._tracker.files = list(map(TailedFile, decode_position(position).files))
+            self._tracker.scan()
+            for cursor in self._tracker.gaps:
+                cursor.unread_bytes = 0
+            return self._position() if self._tracker.gaps else position
+        if request.action != "latest":
+            return super().reset(position, request)
+        self._tracker.scan()
+        if unread := next(self._tracker.untracked(self._tracker.matches), None):
+            raise OutageError(f"cannot read {unread[0]}; `streambus connect check` shows why")
+        for file in self._tracker.files:
+            self._seek(file)
+        return self._position()
+
+    def close(self) -> None:
+        """Close the files."""
+        self._tracker.close()

@@ -1,0 +1,70 @@
+"""The errors of connectors.
+
+A plugin selects the runtime's response by the class that it raises. Any exception other than
+`FatalError` and `InvalidRecordError` counts as an outage: the connector restarts from its stored
+position, with backoff and without limit.
+"""
+
+from __future__ import annotations
+
+import copyreg
+from typing import TYPE_CHECKING, Any
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+
+class ConnectError(Exception):
+    """The base class of connector errors. They are logged without a traceback."""
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        """Pickle the error by its message and attributes."""
+        return copyreg.__newobj__, (type(self), *self.args), self.__dict__  # type: ignore[attr-defined]  # its stubs miss it
+
+
+class OutageError(ConnectError):
+    """The external system is unavailable, or needs a repair. The connector retries."""
+
+
+class ConflictError(ConnectError):
+    """Another writer has changed the stored position, so nothing was written."""
+
+
+class FatalError(ConnectError):
+    """Retrying cannot help. The connector stops; the message names the remedy."""
+
+
+class GapError(FatalError):
+    """Data after the stored position is gone. Only ``streambus connect reset`` accepts that."""
+
+
+class ConfigError(FatalError):
+    """A setting is invalid.
+
+    Attributes:
+        key: The setting's name.
+        problem: The rest of the sentence, with a remedy. It never contains a secret.
+    """
+
+    def __init__(self, key: str, problem: str) -> None:
+        super().__init__(key, problem)
+        self.key = key
+        self.problem = problem
+
+    def __str__(self) -> str:
+        return f"{self.key} {self.problem}"
+
+
+class InvalidRecordError(ConnectError):
+    """A sink can never accept one of the given records, and has written none of them.
+
+    Attributes:
+        records: The reason for each invalid record, by topic, partition and offset. If it is
+            empty, the runtime finds the records by bisection.
+    """
+
+    def __init__(
+        self, reason: str, records: Mapping[tuple[str, int, int], str] | None = None
+    ) -> None:
+        super().__init__(reason)
+        self.records = records or {}

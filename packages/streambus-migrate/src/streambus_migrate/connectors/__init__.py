@@ -1,0 +1,1 @@
+"""Converts Kafka Connect's connectors to a file for ``streambus connect``. Start with `draft`."""

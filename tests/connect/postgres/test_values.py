@@ -1,0 +1,60 @@
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from tests.connect.postgres.driver import Driver, events
+from tests.connect.postgres.samples import COMMON, OTHER, create, insert
+from tests.support.postgres import Postgres
+
+STYLES = ("timezone = 'Asia/Tokyo'", "datestyle = German", "extra_float_digits = -3")
+STYLES += ("bytea_output = escape", "intervalstyle = postgres_verbose")
+
+
+def assert_encoded(shop, samples, **settings):
+    name = shop.url.rpartition("/")[2]
+    shop.sql(*(f"alter database {name} set {each}" for each in STYLES))
+    shop.sql(create(samples), insert(samples), "insert into t default values")
+    records = shop.open(**settings).drain()
+    shop.sql(insert(samples), "insert into t default values")
+    rows = [list(each["after"].values())[1:] for each in events(records + shop.drain())]
+    assert rows[0] == rows[2] == [each[-1] for each in samples]
+    assert rows[1] == rows[3] == [None] * len(samples)
+
+
+def test_snapshot_and_stream_encode_every_type_alike(shop):
+    """sequinstream/sequin#2094, and xataio/pgstream#451 for infinite timestamps."""
+    assert_encoded(shop, COMMON + OTHER)
+
+
+def test_debeziums_default_encodings(shop):
+    samples = [
+        ("price", "-1.28", "gA=="),
+        ("numeric", "1.28", {"scale": 2, "value": "AIA="}),
+        ("date", "0001-12-31 BC", -719163),
+        ("time(3)", "00:00:01.5", 1500),
+        ("timetz", "01:30:00+05", "20:30:00Z"),
+        ("timestamp", "1969-12-31 23:59:59.5", -500_000),
+        ("timestamp", "infinity", 2**63 - 1),
+        ("interval", "1 day -0.5 sec", 86_399_500_000),
+        ("varbit", "1000000101", "BQI="),
+    ]
+    modes = {"decimals": "precise", "times": "adaptive", "intervals": "numeric", "bits": "bytes"}
+    assert_encoded(shop, samples, **modes)
+
+
+@pytest.mark.parametrize("sample", [("numeric", "NaN"), ("date", "infinity"), ("int[]", "{{1}}")])
+def test_value_that_the_encoding_cannot_hold_is_refused(shop, sample):
+    shop.sql(create([sample]), insert([sample]), "insert into t default values")
+    bad, good = shop.open(decimals="precise", times="adaptive", value_schemas=True).drain()
+    assert bad.error.startswith("column c0:")
+    assert sample[1].encode() in bad.value
+    assert good.error is None
+
+
+@pytest.mark.skipif(not Path("/usr/share/i18n/locales/is_IS").exists(), reason="needs `locales`")
+def test_money_keeps_its_amount_in_a_currency_without_cents(postgres, monkeypatch):
+    postgres.run("/usr/bin/localedef", "-i", "is_IS", "-f", "ISO-8859-1", "./is_IS")
+    monkeypatch.setenv("LOCPATH", str(postgres.folder))
+    with Postgres(lc_monetary="is_IS") as server, closing(Driver(server.url())) as shop:
+        assert_encoded(shop, [("money", "-123456", "-123456"), ("money[]", "{5}", ["5"])])

@@ -1,0 +1,158 @@
+"""Follows the guides word by word. `hatch run drills` repeats the pipeline's faults more often."""
+
+import json
+import os
+import re
+import subprocess
+import sys
+from contextlib import ExitStack, suppress
+from datetime import datetime
+from pathlib import Path
+
+import psycopg
+import pyarrow as pa
+import pytest
+from deltalake import DeltaTable, QueryBuilder
+from deltalake.exceptions import TableNotFoundError
+from psycopg.rows import dict_row
+
+from streambus_client import Consumer
+from streambus_connect.testing import ConnectProcess
+from tests.kafka.conftest import Site
+from tests.repository.conftest import ROOT
+from tests.support.postgres import Postgres, find_programs
+from tests.support.waiting import wait_until
+
+KEYS = {"accounts": "aid", "branches": "bid", "tellers": "tid", "history": "id"}
+IS_DRILL = bool(os.environ.get("STREAMBUS_TEST_DRILLS"))
+
+
+def blocks(page, language):
+    text = (ROOT / page).read_text(encoding="utf-8")
+    return re.findall(rf"^```{language}\n(.*?)^```$", text, re.MULTILINE | re.DOTALL)
+
+
+def shell(script):
+    subprocess.run(["bash", "-e", "-o", "pipefail", "-c", script], check=True, timeout=200)
+
+
+def query(url, statement):
+    with psycopg.connect(url, row_factory=dict_row) as connection:
+        return connection.execute(statement).fetchall()
+
+
+def delta_rows(path, statement):
+    with suppress(TableNotFoundError):
+        result = QueryBuilder().register("t", DeltaTable(path)).execute(statement)
+        return pa.table(result.read_all()).to_pylist()
+    return []
+
+
+def comparable(rows):
+    """Delta lacks columns that are always null, and holds times as ISO 8601 text."""
+    for row in rows:
+        if isinstance(time := row.get("mtime"), str):
+            row["mtime"] = datetime.fromisoformat(time).replace(tzinfo=None)
+    return [{name: value for name, value in row.items() if value is not None} for row in rows]
+
+
+def test_plugin_guide_passes_its_crash_test(streambus_broker, tmp_path, monkeypatch):
+    plugin, test = blocks("docs/connect/plugins.md", "python")
+    (tmp_path / "inbox.py").write_text(plugin)
+    (tmp_path / "run").mkdir()
+    monkeypatch.chdir(tmp_path)
+    exec(test, names := {})
+    names["test_inbox"](streambus_broker, tmp_path / "run")
+    assert streambus_broker.records("inbox")
+
+
+def test_readme_pipeline(pipeline, database, monkeypatch):
+    [text] = blocks("README.md", "toml")
+    assert len(text.splitlines()) <= 10
+    (pipeline.folder / "connect.toml").write_text(text + "flush_ms = 100\n")
+    monkeypatch.setenv("SHOP_URL", database.url)
+    database.execute("create table orders (id int primary key); insert into orders values (1), (2)")
+    pipeline.process(pipeline.folder / "connect.toml")
+    pipeline.records("shop.public.orders", 2)
+    database.execute("delete from orders where id = 1")
+    table = pipeline.folder / "lake/orders"
+    wait_until(lambda: delta_rows(table, "select * from t") == [{"id": 2}], pause_s=0.2)
+
+
+@pytest.mark.timeout(1800 if IS_DRILL else 600)
+@pytest.mark.skipif(not find_programs(), reason="PostgreSQL is not installed")
+def test_pgbench_reaches_a_database_and_delta_through_faults(tmp_path, monkeypatch):
+    create, check, run, watch, add_column, remove = blocks("docs/connect/README.md", "sh")
+    assert run == "streambus connect run connect.toml\n"
+    monkeypatch.chdir(tmp_path)
+    Path("connect.toml").write_text(*blocks("docs/connect/README.md", "toml"))
+    with ExitStack() as stack:
+        site, server = Site(stack, tmp_path, 3), stack.enter_context(Postgres())
+        brokers = ",".join(site.native)
+        shop, copy = server.create_database(), server.create_database()
+        path = f"{Path(sys.executable).parent}:{server.programs}:{os.environ['PATH']}"
+        variables = {"SHOP_URL": shop, "COPY_URL": copy, "STREAMBUS_BROKERS": brokers, "PATH": path}
+        for name, value in variables.items():
+            monkeypatch.setenv(name, value)
+
+        def connect():
+            return stack.enter_context(ConnectProcess("connect.toml", brokers))
+
+        def write():
+            rate = "200" if IS_DRILL else "30"
+            return site.start("pgbench", "-n", "-c", "2", "-T", "1800", "-R", rate, shop)
+
+        def catch_up(*, lake=True):
+            counting = "select count(*) as n from"
+            [goal] = query(shop, f"{counting} pgbench_history")
+
+            def has_passed():
+                found = query(copy, f"{counting} pgbench_history")
+                if lake:
+                    found += delta_rows("lake/shop.public.pgbench_history", f"{counting} t")
+                return len(found) == 1 + lake and all(each["n"] > goal["n"] for each in found)
+
+            wait_until(has_passed, timeout_s=300, pause_s=0.3)
+
+        def is_equal(table):
+            order = f"order by {KEYS[table]}"
+            rows = query(shop, statement := f"select * from pgbench_{table} {order}")
+            lake = delta_rows(f"lake/shop.public.pgbench_{table}", f"select * from t {order}")
+            return query(copy, statement) == rows and comparable(lake) == comparable(rows)
+
+        shell(create + check)
+        writer, running = write(), [connect()]
+        wait_until(lambda: query(copy, "select from pgbench_accounts limit 1"), pause_s=0.1)
+        running.pop().kill()  # usually within the snapshot
+        running += [connect() for _ in range(1 + IS_DRILL)]
+        for turn in range(6 if IS_DRILL else 1):
+            catch_up(lake=IS_DRILL)
+            site.wait(lambda: site.admin.cluster_health().can_lose_broker, "brokers are in sync")
+            broker = site.servers[(site.coordinator_of("connect-shop") - 1 + turn) % 3 + 1]
+            broker.kill()
+            catch_up(lake=False)
+            broker.start()
+            server.stop("fast" if turn % 2 else "immediate")
+            writer.kill()
+            server.start()
+            writer = write()
+            if turn == 0:
+                shell(add_column)
+            catch_up()
+            running.pop(0).kill()
+            running.append(connect())
+        writer.kill()
+        shell(watch)
+        for table in KEYS:
+            wait_until(lambda table=table: is_equal(table), table, pause_s=3)
+        assert query(copy, "select distinct note from pgbench_tellers") == [{"note": "new"}]
+        assert [each.stop() for each in running] == [0] * len(running)
+        shell(remove)
+        assert not query(shop, "select from pg_replication_slots")
+
+        # Upserts would hide a duplicate, so count in the topic too.
+        with Consumer(brokers, "shop.public.pgbench_history", start="earliest") as consumer:
+            batches = consumer.batches(until="end")
+            changes = [json.loads(value) for batch in batches for value in batch.values]
+        assert len({(each["op"], each["after"]["id"]) for each in changes}) == len(changes)
+        print(query(shop, "select count(*) as transactions from pgbench_history"))

@@ -1,0 +1,531 @@
+"""The `tail` source on real files."""
+
+import bz2
+import ctypes
+import gzip
+import json
+import lzma
+import os
+import resource
+import shutil
+import subprocess
+import time
+import tracemalloc
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from random import Random
+
+import msgspec
+import psutil
+import pytest
+
+from streambus_connect import Context, Limits, Reset
+from streambus_connect._tail.source import TailSettings, TailSource
+from streambus_connect.errors import ConfigError, FatalError, GapError
+from streambus_connect.testing import crash_test_source
+from tests.connect.commands import connect
+from tests.support.waiting import wait_until
+
+LOG = Path("app.log")
+
+
+class Tail:
+    """Drives the source as the runtime does. After `stop`, the next read reopens it."""
+
+    def __init__(self, folder):
+        self.context, self.paths = Context("in", folder, None), ("*.log",)
+        self.source = self.position = None
+
+    def create(self):
+        self.stop()
+        self.source = TailSource(TailSettings(paths=self.paths, topic="t"), self.context)
+        return self.source
+
+    def stop(self):
+        if self.source:
+            self.source.close()
+        self.source = None
+
+    def read(self, count=5000):
+        if not self.source:
+            self.create().open(self.position)
+        records, position = self.source.read(Limits(count))
+        assert len(records) <= count
+        self.position = json.loads(msgspec.json.encode(position))
+        return records
+
+    def lines(self, count=5000):
+        return [each.value for each in self.read(count)]
+
+    def warned(self, text):
+        return any(text in each for each in self.context.warnings)
+
+
+@pytest.fixture
+def tail(tmp_path, monkeypatch):
+    (folder := tmp_path / "logs [1]").mkdir()
+    monkeypatch.chdir(folder)
+    yield (driver := Tail(folder))
+    driver.stop()
+
+
+@pytest.fixture(params=["running", "stopped", "stopped without inode generations"])
+def pause(request, tail):
+    def apply():
+        if "stopped" in request.param:
+            tail.stop()
+        if "without" in request.param:
+            for cursor in tail.position["files"]:
+                cursor[3] = 0
+
+    return apply
+
+
+@pytest.fixture
+def clock(time_machine):
+    time_machine.move_to(time.time())
+    return time_machine
+
+
+def append(data, path=LOG):
+    with Path(path).open("ab") as file:
+        file.write(data)
+
+
+def rotate(path=LOG):
+    for number in range(len(list(path.parent.glob(f"{path.name}.*"))), 0, -1):
+        Path(f"{path}.{number}").rename(f"{path}.{number + 1}")
+    path.rename(f"{path}.1")
+    path.touch()
+
+
+def test_half_written_lines_stay_whole(tail, pause):
+    """vectordotdev/vector#2992."""
+    lines = []
+    for byte in "\ufeffé\r\n\n a\rb \n\ufeff\n".encode() + b"\0\xff\nrest":
+        append(bytes([byte]))
+        lines += tail.lines()
+        pause()
+    assert lines == ["é".encode(), b"", b" a\rb ", "\ufeff".encode(), b"\0\xff"]
+
+
+@pytest.mark.parametrize("pattern", ["app.log", "app.log*"])
+def test_rotated_files_are_drained_in_order(tail, pause, pattern):
+    tail.paths = (pattern,)
+    append(b"0\n")
+    records = tail.read()
+    pause()
+    for number in (1, 2, 3):
+        append(b"%d\n" % number)
+        rotate()
+    append(b"4\n")
+    records += tail.read()
+    assert [int(each.value) for each in records] == [0, 1, 2, 3, 4]
+    assert {each.key for each in records} == {bytes(LOG.absolute())}
+    assert tail.context.warnings == []
+
+
+def test_older_rotations_and_unrelated_files_are_not_read(tail, pause):
+    append(b"old\n", "app.log.1")
+    os.utime("app.log.1", (0, 0))
+    LOG.touch()
+    assert tail.lines() == []
+    pause()
+    LOG.unlink()
+    append(b"private\n", "notes.txt")
+    append(b"new\n")
+    assert tail.lines() == [b"new"]
+
+
+def test_reused_inodes_and_equal_headers_skip_nothing(tail, pause):
+    """vectordotdev/vector#25079."""
+    header = b"h" * 3000
+    for number in range(4):
+        for name in ("a.log", "b.log"):
+            Path(name).unlink(missing_ok=True)
+            append(b"%b\n%d\n" % (header, number), name)
+        assert tail.lines() == [header, b"%d" % number] * 2
+        pause()
+
+
+@pytest.mark.parametrize("line", [b"x", b"longer than before"])
+def test_truncated_file_restarts(tail, pause, line):
+    append(b"first\n")
+    tail.read()
+    pause()
+    LOG.write_bytes(line + b"\n")
+    assert tail.lines() == [line]
+    assert tail.warned("copytruncate")
+
+
+@pytest.mark.parametrize("count", [1, 3])
+def test_write_between_copy_and_truncation_repeats_nothing(tail, count):
+    append(b"1\n2\n")
+    shutil.copy(LOG, "app.log.1")
+    append(b"3\n")
+    lines = tail.lines(count)
+    LOG.write_bytes(b"4\n")
+    assert b"".join(lines + tail.lines()) == {1: b"124", 3: b"1234"}[count]
+
+
+def test_hole_after_a_truncation_is_skipped(tail):
+    with LOG.open("wb", buffering=0) as writer:
+        writer.write(b"x" * 300_000 + b"\n")
+        assert tail.lines() == [b"x" * 300_000]
+        os.truncate(LOG, 0)
+        writer.write(b"next\n")
+    assert tail.lines() == [b"next"]
+
+
+@pytest.mark.skipif(not shutil.which("logrotate"), reason="logrotate is not installed")
+@pytest.mark.parametrize("mode", ["create", "nocreate", "copytruncate", "compress\ndelaycompress"])
+def test_logrotate_loses_and_repeats_nothing(tail, pause, mode):
+    """elastic/beats#45300: copytruncate and a restart lost the unread lines."""
+    Path.cwd().chmod(0o755)
+    Path("rules").write_text(f'"{Path.cwd().parent}/*/app.log" {{\nrotate 2\n{mode}\n}}\n')
+    Path("rules").chmod(0o644)
+    lines = []
+    for number in range(0, 10, 2):
+        append(b"%d\n" % number)
+        lines += tail.lines()
+        pause()
+        append(b"%d\n" % (number + 1))
+        subprocess.run(["logrotate", "-f", "-s", "state", "rules"], check=True, timeout=60)
+    assert list(map(int, lines + tail.lines())) == list(range(10))
+
+
+def test_deleted_file_is_drained_and_released(tail, clock):
+    with LOG.open("wb", buffering=0) as writer:
+        writer.write(b"ha")
+        assert tail.lines() == []
+        clock.shift(60)
+        assert tail.lines() == []
+        assert "waits for its ending" in tail.context.warnings.pop()
+        LOG.unlink()
+        assert tail.lines() == []
+        writer.write(b"lf\nno newline")
+    assert tail.lines() == [b"half"]
+    clock.shift(60)
+    assert tail.lines() + tail.lines() == [b"no newline"]
+    assert (tail.position["files"], tail.context.warnings) == ([], [])
+
+
+def test_file_deleted_while_stopped_is_reported_and_expires(tail, clock):
+    append(b"1\n")
+    tail.read()
+    tail.stop()
+    LOG.unlink()
+    tail.read()
+    assert tail.warned("after byte 2")
+    clock.shift(25 * 3600)
+    tail.read()
+    assert tail.position["files"] == []
+
+
+@pytest.mark.parametrize("remove", [Path.unlink, lambda path: path.write_bytes(b"")])
+def test_lost_backlog_stops_the_source_until_the_gap_is_accepted(pipeline, remove):
+    """logstash-plugins/logstash-input-file#222: a lagging reader lost lines silently."""
+    log, other = pipeline.folder / LOG, pipeline.folder / "b.log"
+    append(b"1\n", other)
+    os.utime(other, (0, 0))
+    append(b"2\n" + b"x" * 2**21 + b"\n", log)
+    file = pipeline.source(type="tail", paths=["*.log"], topic="t", partitions=1)
+    assert "invalid record" in pipeline.start(file).wait_for("failed").error
+    remove(log)
+    append(b"3\n", other)
+    assert "2097153 unread bytes after byte 2" in pipeline.start(file).wait_for("failed").error
+    assert "--accept-gap" in connect(pipeline, "check", file, code=8)
+    connect(pipeline, "reset", file, "in", "--accept-gap", "--yes")
+    append(b"4\n", log)
+    pipeline.start(file)
+    assert sorted(pipeline.values("t", 4)) == [b"1", b"2", b"3", b"4"]
+
+
+def test_ordinary_rotation_causes_no_warning(tail, pause):
+    append(b"1\n")
+    tail.read()
+    LOG.rename("app.log.1")
+    pause()
+    tail.read()
+    append(b"2\n")
+    tail.read()
+    pause()
+    Path("app.log.1").unlink()
+    assert (tail.lines(), tail.context.warnings) == ([], [])
+
+
+def test_rotations_with_a_date_before_the_extension_are_found(tail, pause):
+    tail.paths = ("app.log",)
+    LOG.touch()
+    tail.read()
+    pause()
+    for number in (1, 2):
+        append(b"%d\n" % number)
+        LOG.rename(f"app-2027-01-0{number}T10-00-00.000.log")
+    append(b"another service\n", "app-2.log")
+    append(b"3\n")
+    assert tail.lines() == [b"1", b"2", b"3"]
+
+
+def test_briefly_missing_folder_keeps_its_offsets(tail, pause, clock):
+    tail.paths = ("sub/**/*.log",)
+    Path("sub").mkdir()
+    append(b"1\nha", "sub/a.log")
+    assert tail.lines() == [b"1"]
+    Path("sub").rename("away")
+    for _ in range(4):
+        pause()
+        clock.shift(60)
+        assert tail.lines() == []
+    Path("away").rename("sub")
+    append(b"lf\n", "sub/a.log")
+    assert tail.lines() == [b"half"]
+
+
+def test_edited_patterns_keep_offsets_and_drop_other_files(tail):
+    append(b"1\n")
+    append(b"1\n", "other.log")
+    tail.read()
+    tail.stop()
+    tail.paths = ("*.txt",)
+    append(b"2\n", LOG.rename("app.txt"))
+    append(b"unwanted\n", "other.log")
+    assert tail.lines() == [b"2"]
+
+
+def test_oversized_line_needs_bounded_memory(tail):
+    append(b"a\nx")
+    os.truncate(LOG, 150 * 2**20)
+    append(b"\nb\n")
+    records = []
+    tracemalloc.start()
+    try:
+        for _ in range(45):
+            records += tail.read()
+            tail.stop()
+        assert tracemalloc.get_traced_memory()[1] < 40 * 2**20
+    finally:
+        tracemalloc.stop()
+    assert [each.error or each.value for each in records] == [
+        b"a", "the line has 16 MiB or more", b"b",
+    ]  # fmt: skip
+
+
+def test_only_regular_text_files_are_read_and_only_once(tail, pause):
+    tail.paths = ("*", "*.log")
+    for module in (gzip, bz2, lzma):
+        append(module.compress(b"no\n") + b"\n", module.__name__)
+    append("no\n".encode("utf-16"), "wide")
+    os.mkfifo("fifo")
+    Path("folder").mkdir()
+    append(b"yes\n")
+    for name, target in {"link": LOG, "loop": "loop", "dangling": "nothing"}.items():
+        Path(name).symlink_to(target)
+    os.link(LOG, "hard")
+    assert tail.lines() == [b"yes"]
+    pause()
+    assert tail.lines() == []
+    assert len(tail.context.warnings) == 4
+
+
+def test_symlink_follows_rotation_and_a_new_target(tail, pause):
+    """fluent/fluent-bit#375: Kubernetes' logs are symlinks to rotated files."""
+    Path("pod").mkdir()
+    LOG.symlink_to("pod/0")
+    append(b"1\n")
+    assert tail.lines() == [b"1"]
+    pause()
+    append(b"2\n")
+    rotate(Path("pod/0"))
+    append(b"3\n")
+    assert tail.lines() == [b"2", b"3"]
+    pause()
+    append(b"4\n")
+    LOG.unlink()
+    LOG.symlink_to("pod/1")
+    append(b"5\n")
+    assert tail.lines() == [b"4", b"5"]
+
+
+def test_name_need_not_be_utf8(tail, pause):
+    name = b"\xe9 %41\n.log"
+    for line in (b"1", b"2"):
+        append(line + b"\n", os.fsdecode(name))
+        [record] = tail.read()
+        assert (record.value, record.key) == (line, os.getcwdb() + b"/" + name)
+        pause()
+
+
+def test_unreadable_files_wait_and_do_not_stop_others(tail):
+    tail.paths = ("**/*.log",)
+    Path("sub").mkdir()
+    names = ("a.log", "b.log", "sub/c.log")
+    for name in names:
+        append(b"1\n", name)
+    tail.read()
+    tail.stop()
+    for name in names:
+        append(f"{name}\n".encode(), name)
+    for name in ("a.log", "sub"):
+        Path(name).chmod(0)
+
+    def read():
+        drop_capabilities()
+        return tail.lines(), list(tail.create().check(tail.position))
+
+    with ThreadPoolExecutor(1) as thread:
+        lines, findings = thread.submit(read).result(60)
+    for name in ("a.log", "sub"):
+        Path(name).chmod(0o700)
+    assert lines == [b"b.log"]
+    assert ["a.log" in each.remedy for each in findings if each.is_error] == [True]
+    tail.stop()
+    assert sorted(tail.lines()) == [b"a.log", b"sub/c.log"]
+
+
+def drop_capabilities():
+    """Make file modes apply to this thread, even for root."""
+    if os.geteuid() == 0:
+        header = (ctypes.c_uint32 * 2)(0x20080522, 0)
+        assert ctypes.CDLL(None).capset(header, (ctypes.c_uint32 * 6)()) == 0
+
+
+def test_thousand_files_fit_descriptor_and_checkpoint_limits(tail):
+    for number in range(1001):
+        append(b"%d\n" % number, f"{number:0150}.log")
+    limits, before = resource.getrlimit(resource.RLIMIT_NOFILE), psutil.Process().num_fds()
+    resource.setrlimit(resource.RLIMIT_NOFILE, (1024, limits[1]))
+    try:
+        lines = tail.lines()
+    finally:
+        resource.setrlimit(resource.RLIMIT_NOFILE, limits)
+    assert len(lines) == 1000
+    assert psutil.Process().num_fds() - before < 300
+    assert len(json.dumps(tail.position)) < 400_000
+    assert tail.warned("1000 are tracked")
+    Path(f"{int(lines[0]):0150}.log").unlink()
+    lines += wait_until(tail.lines, timeout_s=60, pause_s=0.1)
+    assert sorted(map(int, lines)) == list(range(1001))
+
+
+def test_backlog_does_not_starve_other_files(tail):
+    append(b"busy\n" * 100_000)
+    tail.read(10)
+    append(b"quiet\n", "b.log")
+    assert b"quiet" in tail.lines(10) + tail.lines(10)
+
+
+def test_position_of_another_host_needs_its_files(tail):
+    append(b"1\n2\n")
+    tail.read(1)
+    tail.stop()
+    tail.position["host"] = "former-container"
+    assert tail.lines() == [b"2"]
+    LOG.write_bytes(b"other content\n")
+    with pytest.raises(FatalError, match=r"host web2.*reset"):
+        tail.create().open(tail.position | {"host": "web2"})
+    with pytest.raises(FatalError, match="newer release"):
+        tail.create().open({"version": 2})
+
+
+@pytest.mark.parametrize(("action", "expected"), [("earliest", [b"1", b"23"]), ("latest", [b"23"])])
+def test_reset_keeps_lines_whole(tail, action, expected):
+    append(b"1\n2")
+    tail.position = tail.create().reset({"host": "another"}, Reset(action))
+    tail.stop()
+    append(b"3\n")
+    assert tail.lines() == expected
+
+
+@pytest.mark.parametrize(("offset", "first"), [(0, 0), (3, 1), (4, 1), (6, 2)])
+def test_filestream_offset_is_taken_over(tail, offset, first):
+    append(b"aa\nbb\n")
+    tail.position = {"filestream": {"filename": "app.log", "position": offset}}
+    assert tail.lines() == [b"aa", b"bb"][first:]
+    assert tail.warned("may repeat") == (offset == 4)
+    tail.stop()
+    append(b"cc\n")
+    assert tail.lines() == [b"cc"]
+
+
+@pytest.mark.parametrize(
+    ("name", "offset", "error"),
+    [("a.log", 9, GapError), ("a.txt", 0, ConfigError), ("a.log", -1, ConfigError)],
+)
+def test_wrong_filestream_offset_is_refused(tail, name, offset, error):
+    append(b"1\n", name)
+    with pytest.raises(error, match="initial_position"):
+        tail.create().open({"filestream": {"filename": name, "position": offset}})
+
+
+@pytest.mark.parametrize(("written", "resumed"), [(6, 6), (5, 3)])
+def test_filestream_characters_count_if_the_topic_agrees(pipeline, written, resumed):
+    lines = [f"é€🙂{number}".encode() for number in range(9)]  # 6 units and 11 bytes with the LF
+    append(b"\n".join([*lines, b""]), pipeline.folder / LOG)
+    pipeline.produce("t", lines[:written])
+    position = {"filestream": {"filename": "app.log", "position": 36}}
+    file = pipeline.source(type="tail", paths=["*.log"], topic="t", initial_position=position)
+    pipeline.start(file)
+    assert pipeline.values("t", written + 1) == lines[:written] + lines[resumed:]
+
+
+def test_check_warns_of_what_will_not_be_read(tail):
+    tail.paths = ("*.log", "typo/*")
+    append(b"1\r2\r")
+    pattern, line = tail.create().check(None)
+    assert "typo" in pattern.problem
+    assert "CRLF" in line.remedy
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_random_history_delivers_each_line_once_in_order(tail, seed):
+    random, records = Random(seed), []
+    tail.paths = (random.choice(["*.log", "*"]),)
+    written = {Path(f"{name}.log").absolute(): b"" for name in "abc"}
+    for path in written:
+        path.touch()
+    tail.read()
+    for step in range(150):
+        path = random.choice(list(written))
+        match random.choice(["write", "write", "write", "rotate", "read", "read", "stop", "crash"]):
+            case "write":
+                data = b"".join(random.choices([b"\n", b"h" * 700, b"%d" % step], k=6))
+                append(data, path)
+                written[path] += data
+            case "rotate":
+                append(b"\n", path)
+                written[path] += b"\n"
+                rotate(path)
+            case "read":
+                records += tail.read(random.randint(1, 8))
+            case "stop":
+                tail.stop()
+            case "crash":
+                committed = tail.position
+                tail.read()
+                tail.stop()
+                tail.position = committed
+    records += tail.read()
+    for path, data in written.items():
+        assert [each.value for each in records if each.key == bytes(path)] == data.split(b"\n")[:-1]
+
+
+def test_line_above_the_topic_limit_stops_or_is_a_dead_letter(pipeline):
+    append(b"a\n" + b"x" * 2**21 + b"\nb\n", pipeline.folder / LOG)
+    settings = {"type": "tail", "paths": ["*.log"], "topic": "t", "key": "none", "partitions": 1}
+    status = pipeline.start(pipeline.source(**settings)).wait_for("failed")
+    assert "app.log at byte 2" in status.error
+    pipeline.start(pipeline.source(dead_letters="dead", **settings))
+    assert [each[4:6] for each in pipeline.records("t", 2)] == [(None, b"a"), (None, b"b")]
+    assert pipeline.records("dead", 1)[0].header("streambus.origin").endswith("at byte 2")
+
+
+def test_tail_survives_kills_during_rotation(pipeline):
+    def write(numbers):
+        if numbers.start % 60 == 40:
+            rotate(pipeline.folder / LOG)
+        append(b"".join(b"%d\n" % each for each in numbers), pipeline.folder / LOG)
+
+    file = pipeline.source(type="tail", paths=["*.log"], topic="t")
+    crash_test_source(file, pipeline.address, topic="t", write=write, kills=2)
+    assert len({each.key for each in pipeline.records("t")}) == 1
