@@ -1,3 +1,4 @@
+import itertools
 import json
 import time
 import tracemalloc
@@ -5,7 +6,11 @@ from contextlib import closing
 
 import pytest
 
+from streambus_client import RecordColumns
 from streambus_connect._postgres import reader
+from streambus_connect._runtime.positions import positions_after
+from streambus_connect._sql.settings import SqlSettings
+from streambus_connect._sql.sink import SqlSink
 from tests.connect.postgres.driver import LARGE, TABLE, Driver, events, ids
 from tests.support.waiting import wait_until
 
@@ -218,3 +223,31 @@ def test_partition_must_have_its_roots_identity(shop, identity):
     shop.open().drain()
     shop.sql("update r set v = 'b'")
     assert events(shop.drain())[0]["before"] == {"id": 1, "v": "a"}
+
+
+@pytest.mark.parametrize("publication", [None, "everything"])
+def test_no_pattern_selects_a_sinks_offsets_table(shop, publication):
+    """supabase/etl#804: each write of the sink would cause another change."""
+
+    def write(offsets_table):
+        settings = SqlSettings(url=shop.url, offsets_table=offsets_table)
+        batches = [RecordColumns("t", 0, [0], [0], [None], [b'{"id": %d}' % next(numbers)], None)]
+        with closing(SqlSink(settings, shop.context)) as sink:
+            new = positions_after(batches)
+            sink.write(batches, sink.positions(list(new)), new)
+
+    numbers = itertools.count()
+    shop.reset("drop").sql("create publication everything for all tables")
+    write("streambus_offsets")
+    records = shop.open(publication=publication).drain()
+    write("streambus_offsets")
+    write("later")
+    records += shop.drain() + shop.open().drain()
+    assert [each.topic for each in records] == ["shop.public.t"] * 3
+    assert ids(records) == [0, 1, 2]
+    [named] = shop.open(tables=("public.*", "public.later")).drain()
+    assert named.topic == "shop.public.later"
+    shop.open(tables=("public.*",)).drain()
+    write("later")
+    assert ids(shop.drain()) == [3]
+    assert not shop.context.warnings

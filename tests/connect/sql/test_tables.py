@@ -355,6 +355,20 @@ def test_positions_of_a_newer_release_stop_the_sink(target):
         target.write({"a": 2})
 
 
+@pytest.mark.parametrize("offsets_table", ["streambus_offsets", "other"])
+def test_records_never_change_an_offsets_table(target, offsets_table):
+    """Debezium captures the offsets table of the sink before it in a chain."""
+    target.open("a int")
+    target.write({"a": 1})
+    target.open(mode="cdc", offsets_table=offsets_table)
+    record = change("u", connector="out", topic="t", partition=0, next_offset=9)
+    with pytest.raises(OutageError, match="is an offsets table"):
+        target.write(record, topic="b.public.streambus_offsets")
+    assert target.sql("select topic, next_offset from streambus_offsets") == [("t", 1)]
+    samples = target.batches(record, topic="b.public.streambus_offsets")
+    assert "is an offsets table" in str(list(target.sink.check(samples)))
+
+
 @pytest.mark.parametrize("columns", [None, "id int, n serial"])
 def test_remedies_of_check_make_the_sink_work(target, columns):
     """confluentinc/kafka-connect-jdbc#1127: the key has no unique constraint."""

@@ -82,7 +82,9 @@ class Publication:
         tables = read_tables(self._connection, self.name)
         self.oids = {each.oid for each in tables}
         self._published = [each for each in tables if each.entry]
-        wanted = {each.oid: each for each in tables if self._settings.captures(each.name)}
+        captures = self._settings.captures
+        wanted = {x.oid: x for x in tables if captures(x.name, holds_offsets=x.holds_offsets)}
+        self._ignored = {each.name for each in tables if each.oid not in wanted}
         split = {oid for each in wanted.values() if each.entry for oid in each.ancestors}
         whole = wanted.keys() - (set() if self._is_ours else split)
         self.tables = {x.name: x for x in tables if x.oid in whole and not x.ancestors & whole}
@@ -213,7 +215,11 @@ class Publication:
         """
         self.load()
         self.verify(position)
-        known = {x: each for x, each in position.tables.items() if self._settings.captures(x)}
+        known = {
+            name: each
+            for name, each in position.tables.items()
+            if self._settings.captures(name) and name not in self._ignored
+        }
         if gone := sorted(known.keys() - self.tables.keys()):
             self._context.warn(f"tables were dropped or renamed: {', '.join(gone[-10:])}")
         added: list[Table] = []

@@ -36,6 +36,7 @@ from streambus_connect._postgres.records import (
 )
 from streambus_connect._postgres.slot import await_writers
 from streambus_connect._postgres.snapshot import Round
+from streambus_connect._rows.offsets import OFFSETS_COLUMNS
 
 if TYPE_CHECKING:
     from collections.abc import Generator, Iterator
@@ -166,7 +167,8 @@ class Reader:
         """A table that was renamed to a name outside the settings keeps its former name."""
         settings, context, connection = self._settings, self._context, self._connection
         name, known = f"{relation.schema}.{relation.table}", self._position.tables
-        if not settings.captures(name):
+        holds_offsets = OFFSETS_COLUMNS.issubset(each.name for each in relation.columns)
+        if not settings.captures(name, holds_offsets=holds_offsets):
             if not (name := next((x for x in known if known[x].oid == relation.oid), "")):
                 return None
             relation.schema, relation.table = name.split(".", 1)

@@ -93,10 +93,10 @@ class PostgresSettings:
         """Whether ``schema.table`` is an outbox."""
         return self.outbox is not None and matches(table, self.outbox)
 
-    def captures(self, table: str) -> bool:
-        """Whether the source reads ``schema.table``."""
-        is_listed = matches(table, *self.tables) and not matches(table, *self.exclude_tables)
-        return is_listed or self.is_outbox(table)
+    def captures(self, table: str, *, holds_offsets: bool = False) -> bool:
+        """Whether the source reads ``schema.table``. No pattern selects a sink's offsets table."""
+        is_listed = table in self.tables if holds_offsets else matches(table, *self.tables)
+        return (is_listed and not matches(table, *self.exclude_tables)) or self.is_outbox(table)
 
     def includes(self, column: str) -> bool:
         """Whether record values contain ``schema.table.column``."""

@@ -9,6 +9,7 @@ from msgspec import Struct, field
 from streambus_connect._plugin import Finding
 from streambus_connect._postgres.connection import Connection, identifier
 from streambus_connect._postgres.position import Member
+from streambus_connect._rows.offsets import OFFSETS_COLUMNS
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -28,6 +29,8 @@ _TABLES = """
             AND indisvalid AND indimmediate
             AND CASE relreplident WHEN 'd' THEN indisprimary WHEN 'i' THEN indisreplident END
         ) AS identity,
+        {1}::name[] <@ ARRAY(SELECT attname FROM pg_attribute
+            WHERE attrelid = c.oid AND attname = ANY ({1})) AS holds_offsets,
         ARRAY(SELECT relid::oid FROM pg_partition_ancestors(c.oid) WHERE relid <> c.oid) ancestors,
         (SELECT i.xmin FROM pg_inherits i JOIN pg_attribute a ON (attrelid, attnum) = (inhrelid, -1)
             WHERE relispartition AND inhrelid = c.oid AND i.xmin <> a.xmin) AS attached,
@@ -53,6 +56,7 @@ class Table(Struct):
     Attributes:
         quoted: Its name for remedies.
         is_full: Whether its replica identity is the whole row.
+        holds_offsets: Whether a `sql` sink stores its positions in it.
         identity: The columns of its replica identity's index.
         ancestors: The OIDs of the partitioned tables to which it belongs.
         attached: The transaction that made it a partition, unless that also created it.
@@ -71,6 +75,7 @@ class Table(Struct):
     is_logged: bool
     is_full: bool
     is_owned: bool
+    holds_offsets: bool
     identity: set[str]
     ancestors: set[int]
     attached: int | None
@@ -123,7 +128,8 @@ class Table(Struct):
 def read_tables(connection: Connection, publication: str) -> list[Table]:
     """All tables, with their place in a publication."""
     query = _TABLES.replace("SCHEMA_ENTRY", _SCHEMA_ENTRY if connection.version > 14 else "NULL")
-    tables = {each.oid: each for each in connection.select(Table, query, publication)}
+    found = connection.select(Table, query, publication, sorted(OFFSETS_COLUMNS))
+    tables = {each.oid: each for each in found}
     for table in tables.values():
         for oid in tables.keys() & table.ancestors:
             tables[oid].partitions.append(table)

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 from streambus_connect._plugin import Finding
 from streambus_connect._rows.changes import Change, Origin, Row, is_envelope, key_of, refuse
+from streambus_connect._rows.offsets import OFFSETS_COLUMNS
 from streambus_connect._rows.reader import MALFORMED, RowReader, origins_of
 from streambus_connect._sql.database import Table, quoted
 from streambus_connect._sql.settings import NAME_BYTES_MAX, SqlSettings
@@ -94,7 +95,10 @@ class Plan:
     def obstacles(self) -> Iterator[Finding]:
         """What an operator must change before the records can be written."""
         table, settings, key = self.table.name, self._settings, quoted(self.key)
-        if settings.mode != "cdc" and is_envelope(self.missing) and "source" in self.missing:
+        if OFFSETS_COLUMNS.issubset(self.table.columns):
+            remedy = "remove its topic from topics, or map it to another table"
+            yield Finding(f"{table} is an offsets table, which records must not change", remedy)
+        elif settings.mode != "cdc" and is_envelope(self.missing) and "source" in self.missing:
             yield Finding(f"the records for {table} are Debezium envelopes", 'set mode = "cdc"')
         elif not self.table.columns:
             parts = [f"{quoted([name])} {likely_type(each)}" for name, each in self.missing.items()]
