@@ -129,6 +129,24 @@ def test_tables_are_added_and_removed(shop):
     assert shop.sql("select tablename from pg_publication_tables") == [("u",)]
 
 
+def test_excluded_table_takes_its_partitions_along(shop):
+    """lzlabs/pg_dumpbinary#15"""
+    shop.sql(f"{TABLE} partition by range (id); create table p partition of t default", ROWS)
+    shop.sql("create table other (id int primary key)")
+    assert "partition public.p arrive" in str(shop.check(exclude_tables=("public.p",)))
+    records = shop.open(exclude_tables=("public.t",)).drain()
+    shop.sql("update t set v = 'hush'")
+    assert records + shop.drain() == []
+
+
+def test_unselected_child_table_is_reported(shop):
+    """timescale/timescaledb#2073: the parent of a hypertable's chunks has no rows."""
+    shop.sql(TABLE, "create table chunk (primary key (id)) inherits (t)")
+    assert "inheriting" not in str(shop.check())
+    shop.open(tables=("public.t",))
+    assert shop.has_warned("such as public.chunk")
+
+
 def test_odd_names_are_quoted_and_excluded_columns_stay_hidden(shop):
     table = '''"a'; ""{0}%s\\é"'''
     shop.sql(f'create table {table} ("k""%" int primary key, pin text)')

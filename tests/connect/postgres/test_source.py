@@ -126,6 +126,13 @@ def test_check_finds_wrong_names(shop):
         assert each in found
 
 
+def test_tables_with_one_dotted_name_are_refused(shop):
+    """airbytehq/airbyte#2710"""
+    shop.sql('create schema a; create table a."b.c" (id int primary key)')
+    shop.sql('create schema "a.b"; create table "a.b".c (id int primary key)')
+    assert "same topic" in str(shop.errors(tables=("*",)))
+
+
 def test_another_clients_slot_is_left_alone(shop, postgres):
     shop.sql(TABLE, "select pg_create_logical_replication_slot('theirs', 'pgoutput')")
     with pytest.raises(FatalError, match="not the publication"):

@@ -82,13 +82,21 @@ class Publication:
         tables = read_tables(self._connection, self.name)
         self.oids = {each.oid for each in tables}
         self._published = [each for each in tables if each.entry]
-        captures = self._settings.captures
-        wanted = {x.oid: x for x in tables if captures(x.name, holds_offsets=x.holds_offsets)}
+        self._excluded = {x.oid for x in tables if matches(x.name, *self._settings.exclude_tables)}
+        wanted = {
+            each.oid: each
+            for each in tables
+            if self._settings.captures(each.name, holds_offsets=each.holds_offsets)
+            and not (self._is_via_root and each.ancestors & self._excluded)
+        }
         self._ignored = {each.name for each in tables if each.oid not in wanted}
+        others = (x for x in tables if x.oid not in wanted and x.oid not in self._excluded)
+        self._children = {oid: x.name for x in others if not x.ancestors for oid in x.parents}
         split = {oid for each in wanted.values() if each.entry for oid in each.ancestors}
         whole = wanted.keys() - (set() if self._is_ours else split)
-        self.tables = {x.name: x for x in tables if x.oid in whole and not x.ancestors & whole}
-        self._topics = Counter(map(topic_suffix, self.tables))
+        selected = [x for x in tables if x.oid in whole and not x.ancestors & whole]
+        self.tables = {each.name: each for each in selected}
+        self._topics = Counter(topic_suffix(each.name) for each in selected)
 
     def _creation(self) -> str:
         tables = ", ".join(each.sql for each in self.tables.values())
@@ -165,6 +173,12 @@ class Publication:
         if table.is_partitioned and not table.identity:
             problem = f"new partitions do not inherit the replica identity of {name}"
             yield Finding(problem, "create each with REPLICA IDENTITY FULL", is_error=False)
+        if hidden := [each.name for each in table.partitions if each.oid in self._excluded]:
+            problem = f"the rows of the excluded partition {hidden[0]} arrive as those of {name}"
+            yield Finding(problem, "list the other partitions in tables instead", is_error=False)
+        if child := self._children.get(table.oid):
+            problem = f"the rows of inheriting tables, such as {child}, are not part of {name}"
+            yield Finding(problem, "add them to tables or exclude_tables", is_error=False)
         for each in columns:
             is_virtual = each.generated == "v" and any(part.is_full for part in parts)
             if is_virtual or (each.generated and each.name in key and version < 18):

@@ -32,6 +32,7 @@ _TABLES = """
         {1}::name[] <@ ARRAY(SELECT attname FROM pg_attribute
             WHERE attrelid = c.oid AND attname = ANY ({1})) AS holds_offsets,
         ARRAY(SELECT relid::oid FROM pg_partition_ancestors(c.oid) WHERE relid <> c.oid) ancestors,
+        ARRAY(SELECT inhparent FROM pg_inherits WHERE inhrelid = c.oid) AS parents,
         (SELECT i.xmin FROM pg_inherits i JOIN pg_attribute a ON (attrelid, attnum) = (inhrelid, -1)
             WHERE relispartition AND inhrelid = c.oid AND i.xmin <> a.xmin) AS attached,
         CASE WHEN to_jsonb(r)->>'prattrs' IS NOT NULL THEN details->'attnames' END AS columns,
@@ -59,6 +60,7 @@ class Table(Struct):
         holds_offsets: Whether a `sql` sink stores its positions in it.
         identity: The columns of its replica identity's index.
         ancestors: The OIDs of the partitioned tables to which it belongs.
+        parents: The OIDs of the tables from which it inherits directly.
         attached: The transaction that made it a partition, unless that also created it.
         entry: The OID of the catalog row that publishes it.
         omitted: The operations that the publication omits.
@@ -78,6 +80,7 @@ class Table(Struct):
     holds_offsets: bool
     identity: set[str]
     ancestors: set[int]
+    parents: set[int]
     attached: int | None
     entry: int | None
     omitted: tuple[str, ...]
