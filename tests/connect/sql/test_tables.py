@@ -231,6 +231,29 @@ def test_rows_move_between_partitions(target):
     assert target.rows() == [(1, 2)]
 
 
+@pytest.mark.parametrize("key", ["primary key", ""])
+def test_changes_leave_inheriting_tables_alone(target, key):
+    """bucardo/bucardo#90: a child table has a topic of its own."""
+    target.open(f"id int {key}, a int, b int", mode="cdc")
+    target.sql("create table child () inherits (t); insert into child values (1, 0), (2, 0)")
+    one, two = {"id": 1, "a": 0}, {"id": 2, "a": 0}
+    target.write(change("c", **one), change("c", **two))
+    target.write(change("d", one), change("u", two, id=2, a=7))
+    assert target.sql("select id, a from only t") == [(2, 7)]
+    assert target.sql("select id, a from child order by 1") == [(1, 0), (2, 0)]
+
+
+@pytest.mark.parametrize("enabled", ["", "always"])
+def test_changes_follow_rows_that_a_trigger_routes(target, enabled):
+    target.open("id int primary key", mode="cdc", triggers=not enabled)
+    target.sql("create table child () inherits (t)")
+    target.sql(trigger("insert into child values (new.id); return null"))
+    target.sql(f"alter table t enable {enabled} trigger f")
+    target.write(change("c", id=1), change("c", id=2))
+    target.write(change("d", {"id": 1}))
+    assert target.sql("table child") == [(2,)]
+
+
 def test_column_in_another_case_is_not_added_again(target):
     target.open("userId int", add_columns=True)
     with pytest.raises(OutageError, match="differ in case") as caught:

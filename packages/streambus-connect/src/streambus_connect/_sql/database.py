@@ -49,7 +49,10 @@ _TRAITS = """
 SELECT relkind = 'r', relkind <> 'v' AND EXISTS (
     SELECT FROM pg_trigger WHERE tgenabled IN ('O', 'R')
         AND tgrelid = ANY (c.oid || array(SELECT relid::oid FROM pg_partition_tree(c.oid)))
-) FROM pg_class c WHERE oid = to_regclass($1)
+), relkind = 'r' AND relhassubclass AND NOT relhasrules
+    AND NOT EXISTS (SELECT FROM pg_trigger WHERE tgrelid = c.oid AND tgenabled IN ('A', 'R'))
+    AND NOT EXISTS (SELECT FROM pg_extension WHERE extname = 'timescaledb')
+FROM pg_class c WHERE oid = to_regclass($1)
 """
 _UNLIMITED = {"name": "text", "char": "text", "money": "numeric", "bit": "varbit"}
 _HAVE_LIMITS = ("numeric", "varchar", "bpchar", "varbit", "time", "interval")
@@ -107,6 +110,8 @@ class Table(NamedTuple):
 
     Only a plain table can have a unique constraint on any key; a view or partitioned table cannot.
     ``has_triggers`` includes those of foreign keys, but not those that implement a view's writes.
+    ``is_parent`` tells that tables inherit from it, and that only a trigger which ``triggers``
+    controls could route an insert to them.
     """
 
     name: str
@@ -114,6 +119,7 @@ class Table(NamedTuple):
     indexes: list[Index]
     is_plain: bool = True
     has_triggers: bool = False
+    is_parent: bool = False
 
     def indexes_on(self, key: Iterable[str]) -> list[Index]:
         """The unique indexes on exactly these columns."""

@@ -151,7 +151,7 @@ class SqlSink(Sink):
             database.execute(alteration)
             plan.table = database.describe(name)
         plan.convert()
-        writer = Writer(database, plan.table, plan.key)
+        writer = Writer(database, plan.table, plan.key, triggers=self.settings.fires_triggers)
         (writer.write_keyed if plan.key else writer.write_unkeyed)(plan.changes)
         if skips_triggers:  # the next table may be a view, which needs its triggers
             database.execute("SET LOCAL session_replication_role TO DEFAULT")

@@ -25,10 +25,16 @@ _COMMON = ("bool", "int", "float", "numeric", "text", "varchar", "bytea", "uuid"
 
 
 class Writer:
-    """Writes within the caller's transaction. ``t`` is the table, and ``s`` the given rows."""
+    """Writes within the caller's transaction. ``t`` is the table, and ``s`` the given rows.
 
-    def __init__(self, database: Database, table: Table, key: Sequence[str]) -> None:
+    Without triggers, its rows stay in the table, so those of inheriting tables are not its own.
+    """
+
+    def __init__(
+        self, database: Database, table: Table, key: Sequence[str], *, triggers: bool = False
+    ) -> None:
         self._database, self._table, self._key = database, table, key
+        self._stored = f"ONLY {table.name}" if table.is_parent and not triggers else table.name
         self._same_key = " AND ".join("t.{0} = s.{0}".format(quoted([each])) for each in key)
 
     def checked(self, rows: Iterable[Row]) -> Iterator[tuple[tuple[str, ...], str, str]]:
@@ -113,7 +119,7 @@ class Writer:
 
     def _delete_equal(self, rows: list[Row]) -> None:
         """Compare rows as text, because some types have no equality, and NULL must match."""
-        count, table = 0, self._table.name
+        count, table = 0, self._stored
         for names, source, data in self.checked(rows):
             whole = f"ROW({quoted(names)})::text AS whole"
             statement = f"""
@@ -124,7 +130,9 @@ class Writer:
                 ) s WHERE s.is_old AND t.tableoid = s.part AND t.ctid = s.id"""
             count += self._database.execute(statement, [data]).rowcount
         if count < len(rows):
-            raise InvalidRecordError(f"{table} has no key, and no row equal to the old row")
+            raise InvalidRecordError(
+                f"{self._table.name} has no key, and no row equal to the old row"
+            )
 
     def write_keyed(self, changes: list[Change]) -> None:
         """Write the last state of each key."""
@@ -173,7 +181,7 @@ class Writer:
 
     def _apply(self, effects: list[Effect]) -> None:
         for _, source, data in self.checked(each.key for each in effects if each.deletes):
-            statement = f"DELETE FROM {self._table.name} t USING {source} WHERE {self._same_key}"
+            statement = f"DELETE FROM {self._stored} t USING {source} WHERE {self._same_key}"
             self._database.execute(statement, [data])
         for is_partial in (True, False):
             rows = (each.row for each in effects if each.row and each.is_partial == is_partial)
@@ -182,7 +190,7 @@ class Writer:
 
     def _upsert(self, names: Sequence[str], source: str, data: str, *, inserts: bool) -> None:
         table, execute = self._table, self._database.execute
-        stored = f"SELECT FROM {table.name} t WHERE {self._same_key}"
+        stored = f"SELECT FROM {self._stored} t WHERE {self._same_key}"
         updated = []
         for name in (each for each in names if each not in self._key):
             column = quoted([name])
@@ -198,7 +206,7 @@ class Writer:
         insert = self._insert(names, source)
         if not (inserts and is_whole and is_immediate):
             if changed := ", ".join(f"{each} = s.{each}" for each in updated):
-                update = f"UPDATE {table.name} t SET {changed} FROM {source}"
+                update = f"UPDATE {self._stored} t SET {changed} FROM {source}"
                 execute(f"{update} WHERE {self._same_key}", [data])
             insert += f" WHERE NOT EXISTS ({stored})"
         if is_immediate:
