@@ -98,6 +98,19 @@ def test_keyless_table_changes_one_of_equal_rows(target):
             target.write(invalid)
 
 
+@pytest.mark.parametrize("size", [1, 2])
+def test_rows_that_briefly_share_a_deferrable_key_both_stay(target, size):
+    """eulerto/wal2json#62. The changes are those of `update t set id = id + 1`."""
+    target.open("id int primary key deferrable, a text", mode="cdc")
+    rows = [{"id": 1, "a": "x"}, {"id": 2, "a": "y"}]
+    for _ in ("snapshot", "repeated"):
+        target.write(*(change("r", **each) for each in rows))
+    updates = [change("u", each, id=each["id"] + 1, a=each["a"]) for each in rows]
+    for start in range(0, 2, size):
+        target.write(*updates[start : start + size])
+    assert target.rows() == [(2, "x"), (3, "y")]
+
+
 @pytest.mark.parametrize("seed", range(8))
 def test_unique_values_move_between_rows_of_a_batch(target, seed):
     """debezium/debezium#7801: merging and partitions reorder the changes of different keys."""

@@ -121,6 +121,11 @@ class Table(NamedTuple):
     has_triggers: bool = False
     is_parent: bool = False
 
+    @property
+    def primary_key(self) -> list[str]:
+        """The columns of the primary key, if there is one."""
+        return next((each.columns for each in self.indexes if each.is_primary), [])
+
     def indexes_on(self, key: Iterable[str]) -> list[Index]:
         """The unique indexes on exactly these columns."""
         return [each for each in self.indexes if each.columns and set(each.columns) == set(key)]

@@ -62,11 +62,17 @@ class Plan:
         }
 
     def _find_key(self, reader: RowReader, batches: list[RecordColumns]) -> list[str]:
-        """Prefer the setting, then a record key that is unique in the table, then its own key."""
+        """Prefer the setting, then a record key that is unique in the table, then its own key.
+
+        Changes without a record key may give two rows the same deferrable key for a moment.
+        """
         if self._settings.key:
             return list(self._settings.key)
-        primary = next((each.columns for each in self.table.indexes if each.is_primary), [])
-        if not primary or len(self.table.indexes) > 1:
+        primary, indexes = self.table.primary_key, self.table.indexes
+        is_deferrable = any(each.is_primary and not each.is_immediate for each in indexes)
+        if is_deferrable and self._settings.mode == "cdc" and not any(any(x.keys) for x in batches):
+            return []
+        if not primary or len(indexes) > 1:
             with suppress(InvalidRecordError):
                 found = reader.first_key(batches)
                 if isinstance(found, dict) and (not primary or self.table.indexes_on(found)):

@@ -34,6 +34,7 @@ class Writer:
         self, database: Database, table: Table, key: Sequence[str], *, triggers: bool = False
     ) -> None:
         self._database, self._table, self._key = database, table, key
+        self._triggers = triggers
         self._stored = f"ONLY {table.name}" if table.is_parent and not triggers else table.name
         self._same_key = " AND ".join("t.{0} = s.{0}".format(quoted([each])) for each in key)
 
@@ -99,6 +100,13 @@ class Writer:
         return f"INSERT INTO {target} SELECT {quoted(names)} FROM {source}"
 
     def write_unkeyed(self, changes: list[Change]) -> None:
+        """Write changes without a key. A repeated snapshot still respects a primary key."""
+        primary = self._table.primary_key
+        keyed = Writer(self._database, self._table, primary, triggers=self._triggers)
+        for is_copy, run in groupby(changes, lambda each: each.op == "r"):
+            (keyed.write_keyed if is_copy and primary else self._exchange)(list(run))
+
+    def _exchange(self, changes: list[Change]) -> None:
         """Insert new rows, and delete one equal row for each old row."""
         if all(each.before is None for each in changes):
             self._append(each.row for each in changes if each.row is not None)
