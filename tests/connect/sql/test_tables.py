@@ -178,6 +178,14 @@ def test_values_are_never_rounded_or_guessed(target, kind, value, stored, refuse
     assert target.sql("select v::text from t") == [(stored,)]
 
 
+def test_type_names_and_role_defaults_change_no_value(target):
+    target.sql("create type money as (n int, unit text); create type date as enum ('soon')")
+    url = f"{target.url}?options=-carray_nulls%3Doff"
+    target.open("a public.money, b public.date, c text[]", url=url)
+    target.write({"a": "(1,EUR)", "b": "soon", "c": [None]})
+    assert target.rows() == [("(1,EUR)", "soon", [None])]
+
+
 def trigger(body, event="before insert on t"):
     return f"""create function f() returns trigger language plpgsql as $$begin {body}; return new;
         end$$; create trigger f {event} for each row execute function f()"""

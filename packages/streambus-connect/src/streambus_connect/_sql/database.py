@@ -19,7 +19,8 @@ _SETUP = """
 SET TRANSACTION ISOLATION LEVEL READ COMMITTED; SET CONSTRAINTS ALL DEFERRED;
 SET LOCAL statement_timeout = {0}; SET LOCAL idle_in_transaction_session_timeout = {0};
 SET LOCAL timezone = 'UTC'; SET LOCAL datestyle = 'ISO'; SET LOCAL intervalstyle = 'postgres';
-SET LOCAL extra_float_digits = 3; SET LOCAL row_security = off; SET LOCAL jit = off
+SET LOCAL extra_float_digits = 3; SET LOCAL row_security = off; SET LOCAL jit = off;
+SET LOCAL array_nulls = on
 """
 _COLUMNS = """
 WITH RECURSIVE inner_type (attnum, depth, oid, modifier, delimiter) AS (
@@ -30,7 +31,8 @@ WITH RECURSIVE inner_type (attnum, depth, oid, modifier, delimiter) AS (
         greatest(modifier, typtypmod), CASE typtype WHEN 'd' THEN delimiter ELSE typdelim::text END
     FROM inner_type JOIN pg_type USING (oid)
     WHERE typtype = 'd' OR (typinput = 'array_in'::regproc AND delimiter IS NULL))
-SELECT DISTINCT ON (attnum) attname, format_type(atttypid, atttypmod), typname, modifier, delimiter,
+SELECT DISTINCT ON (attnum) attname, format_type(atttypid, atttypmod),
+    CASE typtype WHEN 'b' THEN typname ELSE '' END, modifier, delimiter,
     attgenerated <> '', attidentity = 'a', attnotnull AND NOT atthasdef AND attidentity = '',
     nullif(typrelid, 0)::regclass::text, (
         SELECT s.typname FROM pg_range JOIN pg_type s ON s.oid = rngsubtype
@@ -66,8 +68,8 @@ def quoted(names: Iterable[str], separator: str = ", ") -> str:
 class Column(NamedTuple):
     """A column. ``base`` and ``modifier`` describe its type within domains and arrays.
 
-    If that type is a composite, ``composite`` is its name as SQL. If it is a range or multirange,
-    ``subtype`` is the type of its bounds.
+    ``base`` is empty for an enum, composite or range, which a user may name like a built-in type.
+    ``composite`` is a composite's name as SQL, and ``subtype`` the type of a range's bounds.
     """
 
     name: str
