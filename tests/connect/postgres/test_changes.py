@@ -160,7 +160,9 @@ def test_outbox_inserts_become_plain_records(shop):
         "create table box (id int primary key, aggregatetype text, aggregateid text, body jsonb)",
         "insert into box values (0, 'order', 'old', '{}')",
     )
-    assert "no column payload" in shop.errors(outbox="public.box")[0].problem
+    assert "no column payload" in shop.errors(outbox="re:public.box")[0].problem
+    with closing(shop.plugin()) as source:
+        assert list(source.topics()) == ["outbox.event.*", "shop.public.t"]
     assert shop.open(outbox_columns={"payload": "body"}).drain() == []
     shop.sql("insert into box values (1, 'order', 'k', '[1]'), (2, null, '', '2'); delete from box")
     good, bad = shop.drain()

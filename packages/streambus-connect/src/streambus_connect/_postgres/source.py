@@ -155,7 +155,7 @@ class PostgresSource(Source):
     def topics(self) -> Iterator[str]:
         prefix = self.settings.topic_prefix or self.context.name
         for name in self._publication.tables:
-            is_outbox = name == self.settings.outbox
+            is_outbox = self.settings.is_outbox(name)
             yield "outbox.event.*" if is_outbox else f"{prefix}.{topic_suffix(name)}"
 
     def reset(self, position: Json | None, request: Reset) -> Json | None:
