@@ -328,6 +328,17 @@ def test_only_regular_text_files_are_read_and_only_once(tail, pause):
     assert len(tail.context.warnings) == 4
 
 
+@pytest.mark.parametrize("pattern", ["**", "**/*.log", "**/c/**/*"])
+def test_recursive_pattern_ends_at_symlink_cycles(tail, pattern):
+    tail.paths = (pattern,)
+    for folder in ("a", "b[", "b[/c"):
+        Path(folder).mkdir()
+        Path(folder, "cycle").symlink_to(".")
+        Path(folder, "again").symlink_to(".")
+    append(b"1\n", log := Path("b[/c/app.log").absolute())
+    assert [(each.key, each.value) for each in tail.read()] == [(bytes(log), b"1")]
+
+
 def test_symlink_follows_rotation_and_a_new_target(tail, pause):
     """fluent/fluent-bit#375: Kubernetes' logs are symlinks to rotated files."""
     Path("pod").mkdir()

@@ -51,10 +51,31 @@ def regular_files(paths: Iterable[str]) -> dict[str, os.stat_result]:
     return dict(sorted(found, key=lambda each: each[1].st_mtime_ns))
 
 
+def _walk(top: str, parents: tuple[tuple[int, int], ...] = ()) -> Iterator[str]:
+    """A folder and its visible subfolders, except those whose symlink leads back to a parent."""
+    with suppress(OSError):
+        status = os.stat(top)
+        if (identity := (status.st_dev, status.st_ino)) not in parents:
+            yield top
+            for each in list(os.scandir(top)):
+                if not each.name.startswith(".") and (each.is_symlink() or each.is_dir()):
+                    yield from _walk(f"{each.path}/", (*parents, identity))
+
+
+def _glob(pattern: str) -> Iterator[str]:
+    """Expand ``**`` here, because `glob` needs exponential time if symlinks form cycles."""
+    head, is_recursive, rest = re.sub(r"/\*\*$", "/**/*", pattern).partition("/**/")
+    if not is_recursive:
+        yield from glob.glob(pattern)  # `Path.glob` would match the hidden files of editors
+        return
+    for top in glob.glob(f"{head}/"):
+        for folder in _walk(top):
+            yield from _glob(glob.escape(folder) + rest)
+
+
 def matching_files(*patterns: str) -> dict[str, os.stat_result]:
     """The regular files that match absolute patterns, oldest first."""
-    # `Path.glob` would match hidden files, such as those of editors and rsync.
-    return regular_files(path for each in patterns for path in glob.glob(each, recursive=True))
+    return regular_files(path for each in patterns for path in _glob(each))
 
 
 def name_matches(name: str, pattern: str) -> bool:
