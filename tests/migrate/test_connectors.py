@@ -292,6 +292,10 @@ def test_names_and_variables_stay_distinct(convert):
     assert re.findall(r"group offsets (.*) -o", result.messages) == ["'connect-a b'"]
 
 
+def test_connector_without_a_name_takes_its_files(convert):
+    assert convert(json.dumps(DEBEZIUM)).names == ["input"]
+
+
 @pytest.mark.parametrize("text", ["", "{", "[1]", "<a/>", "a.b=c", '{"config": 1}', "[\n" * 2000])
 def test_other_files_are_refused(convert, text):
     result = convert(text)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import shlex
 from fnmatch import fnmatchcase
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 from streambus_migrate.config.conversion import convert
@@ -72,7 +73,8 @@ def convert_all(
     originals = [changes.get("name") or each.name for each in connectors]
     taken: set[str] = set()
     for connector, original in zip(connectors, originals, strict=True):
-        name = re.sub(r"[^A-Za-z0-9._-]+", "-", original).lstrip("._-")[:190] or "connector"
+        given = original or Path(connector.origin).stem  # equal names would share a position
+        name = re.sub(r"[^A-Za-z0-9._-]+", "-", given).lstrip("._-")[:190] or "connector"
         while name in taken or (name != original and name in originals):
             name += "-2"
         prefix = re.sub(r"\W|^(?=\d)", "_", name).upper()
