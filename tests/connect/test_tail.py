@@ -168,6 +168,21 @@ def test_write_between_copy_and_truncation_repeats_nothing(tail, count):
     assert b"".join(lines + tail.lines()) == {1: b"124", 3: b"1234"}[count]
 
 
+@pytest.mark.parametrize("is_truncated", [True, False])
+def test_copy_of_a_file_that_was_last_seen_empty_is_read_once(tail, pause, is_truncated):
+    append(b"old\n", "app.log.2")
+    LOG.touch()
+    for path in (LOG, "app.log.2"):
+        os.utime(path, (1, 1))
+    assert tail.lines() == []
+    pause()
+    append(b"1\n")
+    shutil.copy(LOG, "app.log.1")
+    lines = [] if is_truncated else tail.lines()
+    LOG.write_bytes(b"2\n")
+    assert lines + tail.lines() == [b"1", b"2"]
+
+
 def test_hole_after_a_truncation_is_skipped(tail):
     with LOG.open("wb", buffering=0) as writer:
         writer.write(b"x" * 300_000 + b"\n")
@@ -254,14 +269,18 @@ def test_ordinary_rotation_causes_no_warning(tail, pause):
     assert (tail.lines(), tail.context.warnings) == ([], [])
 
 
-def test_rotations_with_a_date_before_the_extension_are_found(tail, pause):
+@pytest.mark.parametrize(
+    "rotated", ["app-2027-01-0%dT10-00-00.000.log", "app.%d.log", "app.log_0%d.bak", "%d-app.log"]
+)
+def test_rotations_between_two_scans_are_found_under_any_numbered_name(tail, pause, rotated):
+    """fluent/fluentd-kubernetes-daemonset#465: only some of several quick rotations were read."""
     tail.paths = ("app.log",)
-    LOG.touch()
+    append(b"0\n")
     tail.read()
     pause()
     for number in (1, 2):
         append(b"%d\n" % number)
-        LOG.rename(f"app-2027-01-0{number}T10-00-00.000.log")
+        LOG.rename(rotated % number)
     append(b"another service\n", "app-2.log")
     append(b"3\n")
     assert tail.lines() == [b"1", b"2", b"3"]

@@ -61,6 +61,17 @@ def _stamp(status: os.stat_result) -> tuple[int, ...]:
     return status.st_dev, status.st_size, status.st_ctime_ns
 
 
+def is_prefix(copy: str, original: str) -> bool:
+    """Whether a file's first and last bytes are at the same offsets in another."""
+    with suppress(OSError), open(copy, "rb") as one, open(original, "rb") as other:
+        size = min(end := os.fstat(one.fileno()).st_size, _SAMPLE_BYTES)
+        return all(
+            os.pread(one.fileno(), size, at) == os.pread(other.fileno(), size, at)
+            for at in (0, end - size)
+        )
+    return False
+
+
 class TailedFile:
     """A cursor and its file.
 

@@ -4,6 +4,7 @@ Rules:
     1. A cursor follows its file: to another match, within its folder, or by its open descriptor.
     2. When a name's newest file has left it, newer files such as ``NAME.1`` belong to that name
        too. They were created and rotated between two scans, or are copies of ``copytruncate``.
+       The truncation of a file at offset 0 leaves no trace, so each of its changes may be one.
     3. A missing file keeps its cursor for a day, unless a new file needs the room.
     4. If a file with unread lines is missing, or truncated without a copy, that is a gap.
 """
@@ -19,11 +20,12 @@ import stat
 import time
 from contextlib import contextmanager, suppress
 from fnmatch import fnmatchcase
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
-from streambus_connect._tail.file import TailedFile, UnsupportedFileError
+from streambus_connect._tail.file import TailedFile, UnsupportedFileError, is_prefix
 from streambus_connect._tail.position import Cursor
 
 if TYPE_CHECKING:
@@ -88,11 +90,17 @@ def _with_inode(files: dict[str, os.stat_result], inode: int) -> list[tuple[str,
     return [(os.path.realpath(path), each) for path, each in files.items() if each.st_ino == inode]
 
 
-def _is_rotation(path: str, base: str) -> bool:
-    """Recognize ``app.log.1`` and ``app-2027-01-31.log``; ``app-2.log`` may be another live log."""
-    if path.startswith(base):
-        return bool(re.fullmatch(r"[.-]\d[\d._-]*", path.removeprefix(base)))
-    return re.sub(r"[._-]\d{4}-\d\d-\d\d[\dT._-]*(?=\.\w+$)", "", path) == base
+def _rotated_names(live: Path, example: Path) -> re.Pattern[str]:
+    """Match ``app.log.1``, ``app-2027-01-31.log``, and names that are numbered like an example.
+
+    Without such an example, ``app-2.log`` may be another live log.
+    """
+    stem, suffix = re.escape(live.stem), re.escape(live.suffix)
+    forms = [rf"{stem}{suffix}[.-]\d[\d._-]*", rf"{stem}[._-]20\d\d(-?\d\d){{2}}[\dT._-]*{suffix}"]
+    head, has_stem, tail = example.name.partition(live.stem)
+    if has_stem and example.name != live.name:
+        forms.append(stem.join(re.sub(r"\d+", r"\\d+", re.escape(x)) for x in (head, tail)))
+    return re.compile(rf"(?!{stem}{suffix}$)({'|'.join(forms)})")
 
 
 class Tracker:
@@ -162,9 +170,11 @@ class Tracker:
             is_missing = file.cursor.missing_since_s is not None
             is_truncated = file not in tracked and not is_missing
             if (file.is_rotated or is_missing or is_truncated) and self._is_wanted(name):
-                truncated = file.cursor if is_truncated else None
-                if not self._add_rotated(name, modified_ns, truncated):
+                if not self._add_rotated(file.cursor, modified_ns, is_truncated=is_truncated):
                     rotating.add(name)
+            elif not file.cursor.offset and file.cursor.modified_ns > modified_ns:
+                self._add_rotated(file.cursor, modified_ns + 1, is_truncated=False)
+                self.files.sort(key=lambda each: each is file)
         for name, status in self.untracked(self.matches):
             if name not in rotating and self._make_room():
                 self._add(Cursor(name, os.path.realpath(name), status.st_ino), status)
@@ -265,14 +275,16 @@ class Tracker:
                 self.gaps.append(file.cursor)
             self._forget(file)
 
-    def _add_rotated(self, name: str, since_ns: int, truncated: Cursor | None) -> bool:
+    def _add_rotated(self, newest: Cursor, since_ns: int, *, is_truncated: bool) -> bool:
         """Apply rule 2. A copy of a truncated file continues at that file's offset.
 
         Returns False if another rotation has begun; the name's later files must then wait.
         """
-        base = os.path.realpath(name)
+        name, truncated = newest.name, newest if is_truncated else None
+        rotated = _rotated_names(Path(base := os.path.realpath(name)), Path(newest.path))
+        is_copied = newest.path == base and (is_truncated or not newest.offset)
         for path, status in self.untracked(self._siblings(base)):
-            if not _is_rotation(path, base):
+            if not rotated.fullmatch(path.rpartition("/")[2]):
                 continue
             if truncated and status.st_mtime_ns >= since_ns - _COPY_NS_MAX:
                 self.gaps = [each for each in self.gaps if each is not truncated]
@@ -284,7 +296,9 @@ class Tracker:
                     continue
                 if status.st_mtime_ns <= since_ns:  # a copy that ends before the offset
                     continue
-            if status.st_mtime_ns >= since_ns and self._make_room():
+            if status.st_mtime_ns < since_ns or (is_copied and is_prefix(path, base)):
+                continue  # it is older, or a copy whose truncation has yet to follow
+            if self._make_room():
                 is_added = self._add(Cursor(name, path, status.st_ino), status)
                 if not is_added and not _with_inode(regular_files([path]), status.st_ino):
                     return False
