@@ -57,6 +57,19 @@ def test_daylight_saving_skips_and_repeats_no_job(day, cron, expected):
         assert [tick for now in times for tick in schedule.at(str(now))] == expected
 
 
+@pytest.mark.parametrize(
+    ("zone", "day", "cron", "expected"),
+    [
+        ("America/Santiago", "09-05", "*/30 1 * * SUN", ["01:00:00-03:00", "01:30:00-03:00"]),
+        ("America/Santiago", "09-05", "*/30 0 * * SUN", []),
+        ("Australia/Lord_Howe", "10-03", "*/30 9 4 * *", ["09:00:00+11:00", "09:30:00+11:00"]),
+    ],
+)
+def test_skipped_midnight_or_half_hour_moves_no_other_tick(zone, day, cron, expected):
+    schedule = Schedule(f"2026-{day}T00:00Z", cron=cron, timezone=zone, missed="all")
+    assert schedule.at(str(datetime.fromisoformat(f"2026-{day}T00:00Z") + timedelta(2))) == expected
+
+
 def test_start_in_a_repeated_hour_writes_no_past_tick():
     schedule = Schedule("2026-10-25T02:10+01:00", cron="30 2 * * *", timezone="Europe/Paris")
     assert schedule.at("2026-10-25T12:00Z") == []

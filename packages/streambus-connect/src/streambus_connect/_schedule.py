@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import time
 from dataclasses import dataclass
-from datetime import datetime
+from datetime import datetime, timedelta
+from heapq import merge
 from itertools import islice, takewhile
 from typing import TYPE_CHECKING, Literal
 from zoneinfo import ZoneInfo
@@ -21,6 +22,8 @@ if TYPE_CHECKING:
 
 _LATE_S_MAX = 60
 """A later tick counts as missed. A failover takes less time."""
+_SHIFT_S_MAX = 2 * 3600
+"""The largest step of daylight saving."""
 _MACROS = {
     "@hourly": "0 * * * *",
     "@daily": "0 0 * * *",
@@ -28,6 +31,19 @@ _MACROS = {
     "@monthly": "0 0 1 * *",
     "@yearly": "0 0 1 1 *",
 }
+
+
+def _wall_times(cron: str, start: datetime, fold: int) -> Iterator[float]:
+    """The matching local times that exist; ``fold`` selects one of a repeated time.
+
+    Given a time zone, cronsim loses ticks after a skipped midnight, or a shift of half an hour.
+    """
+    earliest = datetime.fromtimestamp(start.timestamp() + _SHIFT_S_MAX, start.tzinfo)
+    earliest = min(start, earliest - timedelta(seconds=_SHIFT_S_MAX))  # in local time
+    for each in CronSim(cron, earliest.replace(tzinfo=None)):
+        instant = each.replace(tzinfo=start.tzinfo, fold=fold).timestamp()
+        if datetime.fromtimestamp(instant, start.tzinfo).replace(tzinfo=None) == each:
+            yield instant
 
 
 class _Position(msgspec.Struct):
@@ -43,9 +59,13 @@ class _Position(msgspec.Struct):
         seconds = sorted(CronSim(self.cron, start).seconds)
         # cronsim applies its daylight saving rule only to five fields. In a repeated hour, it can
         # return a time before its start.
-        for minute in CronSim(" ".join(self.cron.split()[-5:]), start):
+        cron = " ".join(fields := self.cron.split()[-5:])
+        minutes: Iterator[float] = (each.timestamp() for each in CronSim(cron, start))
+        if any(each.startswith("*") for each in fields[:2]):
+            minutes = merge(_wall_times(cron, start, fold=0), _wall_times(cron, start, fold=1))
+        for minute in minutes:
             for second in seconds:
-                if (tick := int(minute.timestamp()) + second) > after_s:
+                if (tick := int(minute) + second) > after_s:
                     yield (after_s := tick)
 
     def between(self, after_s: int, until_s: int) -> Iterator[int]:
