@@ -107,11 +107,19 @@ def test_constraints_of_a_partitioned_table_make_dead_letters(pipeline, tmp_path
     schema = pa.schema([("id", pa.int32()), pa.field("p", pa.string(), nullable=False)])
     DeltaTable.create(lake.root / "t", schema, partition_by="p").alter.add_constraint({"c": "id<9"})
     rows = [{"id": 0, "p": "/../../a b%"}, {"id": 9, "p": "x"}, {"id": 1}, {"id": 2, "p": ""}]
+    rows.append({"id": 3, "p": "é" * 43})
     values = encode([*(envelope("c", each) for each in rows), envelope("d", {"id": 5})])
     pipeline.produce("t", values, partition=0)
     pipeline.start(lake.file).wait_for_records(2)
     assert (lake.rows(), os.listdir(lake.root)) == (rows[:1], ["t"])
-    assert sorted(pipeline.values("dead", 3)) == sorted(values[1:4])
+    assert sorted(pipeline.values("dead", 4)) == sorted(values[1:5])
+
+
+def test_bytes_in_a_partition_column_are_refused(lake):
+    schema = pa.schema({"id": pa.int64(), "p": pa.binary()})
+    DeltaTable.create(lake.root / "t", schema, partition_by="p")
+    with pytest.raises(FatalError, match="partition column p"):
+        apply(lake, ("c", {"id": 0, "p": "YWI="}))
 
 
 @pytest.mark.parametrize("exists", [False, True])

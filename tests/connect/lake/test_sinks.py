@@ -173,6 +173,7 @@ def test_metadata_becomes_columns(tmp_path, kind):
         ("parquet", {"columns": {"a": "decimal(39,0)"}}),
         ("jsonl", {"compression": "snappy"}),
         ("delta", {"path": "a%41"}),
+        ("delta", {"path": "a\\b"}),
         ("delta", {"key": ["id"]}),
         ("delta", {"path": "lake", "topics": ["a", "b"]}),
     ],

@@ -9,7 +9,7 @@ from __future__ import annotations
 import json
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
-from urllib.parse import unquote
+from urllib.parse import quote, unquote
 
 import pyarrow as pa
 from deltalake import CommitProperties, DeltaTable, Schema, Transaction, write_deltalake
@@ -27,13 +27,26 @@ if TYPE_CHECKING:
     from streambus_client import TopicPartition
     from streambus_connect._rows.changes import Effect
 
+_FOLDER_BYTES_MAX = 255
+
+
+def _check_partitions(name: str, values: Any) -> None:
+    """Each value becomes a folder's name, and text in the log."""
+    if values.type == pa.binary():
+        raise FatalError(f"the library alters bytes in the partition column {name}; use another")
+    for value in values.cast(pa.string()).unique().drop_null().to_pylist():
+        if not value:  # Delta would read null
+            raise InvalidRecordError(f"the partition column {name} is empty")
+        if len(f"{quote(name, '')}={quote(value, '')}") > _FOLDER_BYTES_MAX:
+            raise InvalidRecordError(f"the partition column {name} is too long for a folder's name")
+
 
 class Table:
     """A snapshot of a table, which may not exist yet."""
 
     def __init__(self, store: Folder | Bucket, options: dict[str, str], sink: str) -> None:
-        if "%" in str(store.root):
-            raise ConfigError("path", "has a %, which the library misreads; use another folder")
+        if {"%", "\\"}.intersection(str(store.root)):
+            raise ConfigError("path", "has % or \\, which the library misreads; use another folder")
         self.store = store
         self._options = {**options, "max_retries": "2"} if isinstance(store, Bucket) else None
         self._sink = sink
@@ -73,8 +86,7 @@ class Table:
         self.store.prepare()
         delta = self._with_columns(rows.schema)
         for name in delta.metadata().partition_columns:
-            if {"", b""}.intersection(rows[name].unique().to_pylist()):  # Delta would read null
-                raise InvalidRecordError(f"the partition column {name} is empty")
+            _check_partitions(name, rows[name])
         transactions = [
             Transaction(*pair)
             for where, position in positions.items()
