@@ -5,6 +5,9 @@ from itertools import cycle
 
 import pytest
 
+from streambus_broker.errors import RefusedError
+from streambus_broker.http.console.partition_reader import PartitionRange, PartitionReader
+from streambus_broker.http.local_connection import LocalConnection
 from streambus_broker.partitions.delete_records import shorten
 from streambus_broker.remote.manifest import Manifest, summarize
 from streambus_broker.remote.repository import TierRepository
@@ -362,3 +365,20 @@ def test_records_that_are_deleted_during_their_download_are_not_damage():
         assert not broker.node.store.remote.problems()
 
     run(scenario)
+
+
+@pytest.mark.parametrize("node_id", [1, 2])
+def test_a_console_page_waits_for_a_slow_store_but_only_once_for_a_silent_one(node_id):
+    async def scenario(cluster, _):
+        broker, cluster.bucket.answers_s = cluster.machines[node_id].broker, 1
+        topic = broker.node.state.topics["t"]
+        first, *others = (PartitionRange(n, e.leader, 0, 4) for n, e in enumerate(topic.partitions))
+        async with PartitionReader(broker, LocalConnection(broker, None, "test")) as reader:
+            assert value(0) in (await reader.fetch("t", first, 0, 1)).batches
+            cluster.bucket.answers_s, began_s = 100, cluster.now_s
+            for each in others:
+                with pytest.raises(RefusedError, match="not answered"):
+                    await reader.fetch("t", each, 0, 1)
+            assert cluster.now_s - began_s < 5
+
+    run(scenario, count=4, partitions=9, brokers=3)

@@ -39,6 +39,7 @@ RECORDS_MAX = 50_000
 _BYTES_MAX = 32_000_000
 _TIME_MAX_S = 45
 """Below the 60 s for which proxies commonly wait."""
+_DOWNLOAD_WAIT_S = 20.0
 _STEP_RECORDS, _STEP_BYTES, _STEP_S = 2000, 8 * 1024 * 1024, 2.0
 """The limits of one step; other searches may run between steps."""
 _CELL_BYTES_MAX = 4 * (workbook.CELL_UNITS_MAX + 1)
@@ -84,6 +85,7 @@ async def _collect_rows(
 ) -> tuple[list[bytes], str]:
     """Return the encoded records, the newest first, and the reason why some are missing, if any."""
     reader, loop, wanted = page.reader, page.broker.node.loop, bounds_of(node)
+    reader.download_wait_s = _DOWNLOAD_WAIT_S
     extents = await reader.fetch_ranges(topic, wanted.partitions)
     bounds = await resolve_bounds(page, topic, extents, wanted)
     extents = await reader.add_max_timestamps(topic.name, extents)

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Self, TypeAlias, TypeVar
 
 from streambus_broker.errors import RefusedError
 from streambus_broker.http.peer_pool import PeerPool
+from streambus_broker.log.remote_reads import DOWNLOAD_WAIT_S, STILL_PENDING
 from streambus_broker.network.abandonment import pending_change
 from streambus_broker.network.peers import PeerError
 from streambus_broker.schemas.permissions import Permissions
@@ -90,11 +91,14 @@ class PartitionReader:
         began_ms: When it was created, in milliseconds since 1970.
         unreachable_wait_s: Time spent on unanswered requests to brokers; overlapping waits count
             once.
+        download_wait_s: The time left for fetches that tiered storage does not answer. All
+            partitions share it, so that an outage delays a page only once.
     """
 
     def __init__(self, broker: BrokerView, connection: LocalConnection) -> None:
         self.began_ms = broker.node.clock_ms()
         self.unreachable_wait_s = 0.0
+        self.download_wait_s = 2 * DOWNLOAD_WAIT_S
         self._waited_until_s = 0.0
         self._node = broker.node
         self._schemas = broker.schemas
@@ -329,9 +333,25 @@ class PartitionReader:
         Raises:
             RefusedError: The caller may not read the topic, or the partition cannot be read now.
         """
+        state = self._node.state
+        remote = state.remote_logs.get(state.partition(topic, extent.partition).partition_id)
+        if remote is None or offset >= min(remote.end_offset, extent.stop):
+            return await self._fetch(topic, extent, offset, bytes_max, 0)
+        while True:
+            wait_s = min(self.download_wait_s, DOWNLOAD_WAIT_S)
+            found = await self._fetch(topic, extent, offset, bytes_max, max(1, int(wait_s * 1000)))
+            if found.batches or found.next_offset >= 0:
+                return found
+            self.download_wait_s -= wait_s
+            if self.download_wait_s <= 0:
+                raise RefusedError(ErrorCode.STORAGE_FAILED, STILL_PENDING)
+
+    async def _fetch(
+        self, topic: str, extent: PartitionRange, offset: int, bytes_max: int, wait_ms: int
+    ) -> FetchedPartition:
         wanted = (FetchPartition(topic, extent.partition, offset, -1, bytes_max),)
         rack = self._node.config.rack  # a follower only serves fetches that name a rack
-        request = FetchRequest(0, 0, bytes_max, wanted, rack, committed=True)
+        request = FetchRequest(wait_ms, min(1, wait_ms), bytes_max, wanted, rack, committed=True)
         if self.local_log(topic, extent.partition) is not None:
             response = await self._connection.request(request, FetchResponse)
         else:
