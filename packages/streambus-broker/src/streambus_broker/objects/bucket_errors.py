@@ -11,8 +11,9 @@ _STATUS = re.compile(r"status code: (\d{3})")
 _XML_FIELD = re.compile(r"<(Code|Message|Details|Region|Endpoint)>([^<]*)<")
 """The fields of an error that are shown. Others may repeat the request's session token."""
 _CAUSE = re.compile(r'message: "([^"]+)"|(InvalidCertificate\(\s*\w+)|"(dns error)"')
-_QUERY = re.compile(r"(https?://[^\s?]*)\S*(?: in [\d.]+\w?s)?")
-"""A URL with its query, which may hold a token, and a duration, which makes each message unique."""
+_URL = re.compile(r"(https?://|REDACTED)(?:[^\s/?]*@)?([^\s?]*)\S*(?: in [\d.]+\w?s)?")
+"""Drops a URL's login and query, since consumers see these errors, and a duration, which would make
+each message unique."""
 _TRANSIENT_STATUSES = frozenset({408, 429, 500, 502, 503, 504})
 _TRANSIENT_CODES = frozenset({"RequestTimeout", "ConditionalRequestConflict", "OperationAborted"})
 _REASON_CHARACTERS_MAX = 800
@@ -66,6 +67,6 @@ def parse_failure(text: str) -> Failure:
         message += ": plain HTTP needs AWS_ALLOW_HTTP=true, or its GOOGLE_ or AZURE_ equivalent"
     elif not status and (cause := _CAUSE.search(dump)):
         message += ": " + "".join(filter(None, cause.groups())).replace("(", "")
-    printable = "".join(each if each.isprintable() else " " for each in _QUERY.sub(r"\1", message))
+    printable = "".join(each if each.isprintable() else " " for each in _URL.sub(r"\1\2", message))
     reason = " ".join(printable.split())[:_REASON_CHARACTERS_MAX]
     return Failure(status, fields.get("Code", ""), reason)
