@@ -2,6 +2,8 @@
 
 import asyncio
 import json
+import re
+import socket
 from contextlib import closing
 from urllib.error import HTTPError
 from urllib.request import urlopen
@@ -82,6 +84,28 @@ def test_http_delivers_the_records_before_damage_and_then_fails(broker, folder):
 def test_the_console_exports_every_record(broker):
     page = ConsoleClient(broker.http_address).get("export", name="t", format="jsonl")
     assert all(f"item{at}x" in page.text for at in range(COUNT))
+
+
+def test_the_console_shows_the_remote_size(broker):
+    console = ConsoleClient(broker.http_address)
+    for page in (console.get(""), console.get("topic", name="t")):
+        assert re.search(r"0 B local\W+[1-9][\d.]* KB remote", page.text)
+
+
+def test_errors_of_the_store_omit_the_login_of_its_endpoint(monkeypatch):
+    """Any consumer can see them."""
+    pytest.importorskip("obstore")
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        host = f"127.0.0.1:{closed.getsockname()[1]}"
+        for name, text in {
+            "ENDPOINT": f"http://user:a@secret@{host}", "ALLOW_HTTP": "true", "REGION": "us-east-1",
+            "ACCESS_KEY_ID": "x", "SECRET_ACCESS_KEY": "x",
+        }.items():  # fmt: skip
+            monkeypatch.setenv(f"AWS_{name}", text)
+        monkeypatch.setattr("streambus_broker.objects.bucket._CONNECTION_RETRIES_MAX", 0)
+        with pytest.raises(OSError, match=f"GET http://{host}/bucket/owner - "):
+            asyncio.run(open_store("s3://bucket").read("owner"))
 
 
 def test_librdkafka_seeks_by_time_and_reads_every_record(broker):

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 from streambus_broker.http.cluster_health import cluster_health
 from streambus_broker.http.console.group_page import group_command, verdict
 from streambus_broker.http.console.groups import ROWS_MAX, list_groups
-from streambus_broker.http.console.record_counts import RecordCount, count_in_log
+from streambus_broker.http.console.record_counts import RecordCount, count_in_log, remote_size_bytes
 from streambus_protocol import DescribeClusterRequest, DescribeClusterResponse, NamedTuple
 
 if TYPE_CHECKING:
@@ -48,6 +48,7 @@ class TopicRow(NamedTuple):
         records: The retained records; None unless this broker has a replica of every partition.
         size_bytes: The total size of the partitions; None whenever ``records`` is None.
         is_troubled: Whether a partition needs attention.
+        remote_bytes: The size of its records in tiered storage.
     """
 
     name: str
@@ -56,6 +57,7 @@ class TopicRow(NamedTuple):
     records: RecordCount | None
     size_bytes: int | None
     is_troubled: bool
+    remote_bytes: int = 0
 
 
 async def overview(page: PageRequest) -> Context:
@@ -138,6 +140,7 @@ async def _row(page: PageRequest, topic: TopicRecord, is_troubled: bool) -> Topi
         None,
         None,
         is_troubled,
+        remote_size_bytes(page, topic),
     )
     records, size_bytes = RecordCount(), 0
     for number in range(len(topic.partitions)):

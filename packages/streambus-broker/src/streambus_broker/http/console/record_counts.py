@@ -13,6 +13,7 @@ from streambus_protocol import CountMarkersRequest, CountMarkersResponse, Marker
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
+    from streambus_broker.controller.records import TopicRecord
     from streambus_broker.http.console.page_request import PageRequest
     from streambus_broker.http.console.partition_reader import PartitionRange
     from streambus_broker.log.partition import PartitionLog
@@ -51,6 +52,13 @@ def count_in_log(log: PartitionLog, start: int, stop: int) -> RecordCount:
         and not (log.settings.importing or log.settings.imported_from)  # imports keep their gaps
     )
     return RecordCount(max(0, stop - start - markers), markers, is_exact)
+
+
+def remote_size_bytes(page: PageRequest, topic: TopicRecord) -> int:
+    """The size of a topic's records in tiered storage; the newest may also be local."""
+    logs = page.broker.node.state.remote_logs
+    found = (logs.get(each.partition_id) for each in topic.partitions) if logs else ()
+    return sum(each.size_bytes for each in found if each is not None)
 
 
 async def count_records(

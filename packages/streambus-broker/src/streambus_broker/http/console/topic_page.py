@@ -22,7 +22,7 @@ from streambus_broker.http.console.positions import (
 )
 from streambus_broker.http.console.predicates import Bounds, Subject, bounds_of
 from streambus_broker.http.console.query import And, QueryError, parse
-from streambus_broker.http.console.record_counts import count_records, is_marker
+from streambus_broker.http.console.record_counts import count_records, is_marker, remote_size_bytes
 from streambus_broker.http.console.render import (
     DisplayFormat,
     escape_controls,
@@ -104,6 +104,7 @@ async def topic_page(page: PageRequest) -> Context:
         "partition_count": len(extents),
         "living": page.broker.node.state.live_brokers,
         "size_bytes": _sum([each.size_bytes for each in extents]),
+        "remote_bytes": remote_size_bytes(page, topic),
         "count": None if page.param("only") else await count_records(page, topic.name, extents),
         "retention": describe_retention(page.broker.node.settings.of_topic(topic))
         if page.is_authorized("inspect", "topic", topic.name)
