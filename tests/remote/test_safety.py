@@ -197,3 +197,31 @@ async def test_a_store_of_a_later_format_is_refused(site):
         site.bucket.objects[name] = bytes(builder.finish())
         with pytest.raises(BrokerError, match=f"{name}.* has format version 2"):
             await site.admin("start_tiering", URL)
+
+
+@simulated()
+async def test_a_repeated_start_does_not_adopt_an_unmounted_store(site):
+    await site.fill()
+    objects = dict(site.bucket.objects)
+    site.bucket.objects.clear()
+    with pytest.raises(BrokerError, match=r"is empty.*mount it.*--take-over"):
+        await site.admin("start_tiering", URL)
+    assert not site.bucket.objects
+    site.bucket.objects.update(objects)
+    await site.check()
+    site.bucket.objects.clear()
+    status = await site.admin("start_tiering", URL, take_over=True)
+    assert "offsets 0 to 19 are missing" in str(status)
+
+
+@simulated(tier_delete_delay_ms=10**6)
+async def test_the_claim_of_a_slow_start_does_not_suspend_its_own_cluster(site):
+    """A suspended cluster would give up a missing first segment at the next start."""
+    await site.fill()
+    await site.bucket.delete([*site.objects("manifest"), "owner"])
+    site.bucket.answers_s = 0.3
+    start = asyncio.create_task(site.admin("start_tiering", URL))
+    while not start.done():
+        assert not site.state.tier.is_suspended
+        await asyncio.sleep(0.05)
+    assert "was rebuilt" in str(start.result())

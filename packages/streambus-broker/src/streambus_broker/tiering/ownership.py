@@ -45,6 +45,7 @@ CLAIM_SHIFT = 64
 TAKE_OVER = (
     "if no other copy of this cluster needs the store, run `streambus tier start URL --take-over`"
 )
+_MOUNT = "mount it on every broker; if it is lost, run `streambus tier start URL --take-over`"
 _BOOT_ID = "/proc/sys/kernel/random/boot_id"
 _CLAIMS = "claims"
 _CLAIM_NAME = re.compile(rf"{_CLAIMS}/[0-9]{{12}}")
@@ -123,8 +124,7 @@ class Ownership:
         repository = self._context.repository()
         if again or repository is not self._checked:
             if not await self._has_owner(repository):
-                remedy = "mount it on every broker; if it is lost, run `streambus tier start URL`"
-                raise BackupError("the store", f"has no object {OWNER!r}", remedy)
+                raise BackupError("the store", f"has no object {OWNER!r}", _MOUNT)
             self._checked = repository
         return repository
 
@@ -145,10 +145,13 @@ class Ownership:
             raise BackupError("the store", problem, "choose another folder or prefix")
         return True
 
-    async def acquire(self, repository: TierRepository, *, take_over: bool) -> bytes:
+    async def acquire(self, url: str, repository: TierRepository, *, take_over: bool) -> bytes:
         """Check a store for `tier start`, and claim it if needed; return the last claim's token."""
         is_new = not await self._has_owner(repository)
         names, tier = await claim_names(repository), self._node.state.tier
+        is_in_use = tier is not None and tier.url == url
+        if is_in_use and is_new and not (names or take_over):
+            raise BackupError("the store", "is empty, although this cluster has used it", _MOUNT)
         if names and not take_over:
             last = await read_claim(repository, names[-1])
             token = bytes.fromhex(last.token)
@@ -169,6 +172,8 @@ class Ownership:
                 raise BackupError("the store", problem, "use a store with conditional writes")
             await self._has_owner(repository)  # another cluster may have been faster
             await repository.store.delete([f"{_CLAIMS}/permission-check"])
+            if is_in_use and (active := self._context.active_tier):  # or `deletion` would suspend
+                await self._context.quorum.propose(ClaimTier(active.claim, (token,)))
             await _write_claim(repository, names, Claim(token.hex(), [self.location.hex()]))
         except (OSError, BackupError):
             if is_new and not names:

@@ -87,7 +87,8 @@ class TieringService:
 
         Args:
             url: The folder or bucket.
-            take_over: Claim the store even if another copy of this cluster may need it.
+            take_over: Claim the store even if another copy of this cluster may need it, or if it
+                has lost all its objects.
 
         Raises:
             RefusedError: The store cannot be used, or records are only in another store.
@@ -113,7 +114,7 @@ class TieringService:
         check_level(node.state, SetTier(url))
         plan(node.state, SetTier(url))  # a refused start must leave nothing in the store
         repository = open_repository(url, node.config.tier_key, self._context.environment)
-        token = await ownership.acquire(repository, take_over=take_over)
+        token = await ownership.acquire(url, repository, take_over=take_over)
         tier = node.state.tier
         warnings = await rebuild(self._context, tier) if tier and tier.url == url else []
         await self._quorum.propose(SetTier(url, token, (node.config.node_id, ownership.location)))
