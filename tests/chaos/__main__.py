@@ -38,7 +38,7 @@ from streambus_broker.demo.cluster import ClusterProcesses, local_addresses
 from streambus_broker.demo.server import BrokerDiedError
 from streambus_client import Admin, Security
 from streambus_client.errors import ClientError
-from tests.chaos import disk, network, pinned, tools
+from tests.chaos import disk, network, pinned, tiering, tools
 from tests.chaos.brokers import SETTINGS_FILE, Brokers, out_of_sync
 from tests.chaos.copiers import COPIES, Copiers
 from tests.chaos.disk import SmallDisk
@@ -130,7 +130,8 @@ class Run:
     def _flags_of(self, node: int) -> tuple[str, ...]:
         security = ("--insecure",) if self._credentials is None else self._credentials.flags(node)
         settings = str(self._directory / str(node) / SETTINGS_FILE)
-        return "--config", settings, "--rack", rack_of(node), "--http", self._http[node], *security
+        own = "--config", settings, "--rack", rack_of(node), "--http", self._http[node]
+        return *own, *security, *(tiering.FLAGS if self._options.tiered else ())
 
     def _authorize_workers(self) -> str:
         """Give the workers their grants; return their profile."""
@@ -176,6 +177,10 @@ class Run:
                 features.verify_ledger, features.verify_links, features.verify_backup,
                 self.brokers.wait_equal, lambda: list(self.health.problems.values()),
             )  # fmt: skip
+            if options.tiered:
+                tier = tiering.Tiering(self.brokers, self._directory, features.totals)
+                tier.start()
+                verifications += (tier.verify,)
         told = self.cluster.address, self._directory, self._rng, self._authorize_workers()
         self.worker_group, self.copiers = worker_groups = WorkerGroup(*told), Copiers(*told)
         self.faults.worker_groups = worker_groups
@@ -346,9 +351,11 @@ def parse(arguments: list[str]) -> argparse.Namespace:
     parser.add_argument(
         "--secure", action="store_true", help="with TLS, logins, grants, quotas and the audit log"
     )
-    parser.add_argument(
+    features = parser.add_mutually_exclusive_group()
+    features.add_argument(
         "--basic", action="store_true", help="without compaction, links, backup and health checks"
     )
+    features.add_argument("--tiered", action="store_true", help="with tiered storage in a folder")
     parser.add_argument("--json", type=Path, default=None, help="where to write the result")
     options = parser.parse_args(arguments)
     options.faults = options.faults.split(",")
