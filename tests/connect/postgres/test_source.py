@@ -126,6 +126,16 @@ def test_check_finds_wrong_names(shop):
         assert each in found
 
 
+def test_misspelled_exclusion_publishes_nothing(shop):
+    shop.sql(TABLE, "insert into t values (1, 'hush')")
+    with pytest.raises(OutageError, match="no column matches"):
+        shop.open(exclude_columns=("public.t.V",))
+    assert events(shop.open(exclude_columns=("public.t.v",)).drain())[0]["after"] == {"id": 1}
+    shop.sql("alter table t drop v; insert into t values (2)")
+    assert ids(shop.open().drain()) == [2]
+    assert shop.has_warned("no column matches public.t.v")
+
+
 def test_tables_with_one_dotted_name_are_refused(shop):
     """airbytehq/airbyte#2710"""
     shop.sql('create schema a; create table a."b.c" (id int primary key)')

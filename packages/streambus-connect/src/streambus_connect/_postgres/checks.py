@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 from streambus_connect._plugin import Finding
 from streambus_connect._postgres.catalog import read_definition
-from streambus_connect._postgres.settings import PostgresSettings, matches
+from streambus_connect._postgres.settings import PostgresSettings, is_name, matches
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
@@ -58,6 +58,8 @@ def column_findings(
     connection: Connection, settings: PostgresSettings, tables: Iterable[Table]
 ) -> Iterator[Finding]:
     """Exclusions that do not hide what their author expects."""
+    if settings.columns == ("*",) and not settings.exclude_columns:
+        return
     names = []
     for table in tables:
         columns, key = read_definition(connection, table.oid)
@@ -67,4 +69,5 @@ def column_findings(
                 yield Finding(f"{name} remains in record keys", "include it", is_error=False)
     for pattern in settings.exclude_columns:
         if not any(matches(each, pattern) for each in names):
-            yield Finding(f"no column matches {pattern}", "correct exclude_columns", is_error=False)
+            remedy = "correct exclude_columns; it is case-sensitive"
+            yield Finding(f"no column matches {pattern}", remedy, is_error=is_name(pattern))

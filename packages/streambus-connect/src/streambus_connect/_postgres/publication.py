@@ -17,7 +17,7 @@ from streambus_connect._postgres.catalog import read_definition
 from streambus_connect._postgres.connection import Connection, identifier
 from streambus_connect._postgres.position import Position, gap_error, snapshot_remedy
 from streambus_connect._postgres.records import outbox_columns, topic_suffix
-from streambus_connect._postgres.settings import PostgresSettings, default_name, matches
+from streambus_connect._postgres.settings import PostgresSettings, default_name, is_name, matches
 from streambus_connect._postgres.tables import Table, read_tables
 
 if TYPE_CHECKING:
@@ -127,9 +127,9 @@ class Publication:
         settings = self._settings
         for pattern in filter(None, (*settings.tables, settings.outbox)):
             if not any(matches(each, pattern) for each in self.tables):
-                is_name = "*" not in pattern and not pattern.startswith("re:")
+                is_error = is_name(pattern) or not self.tables
                 remedy = "create the table, or correct the name; it is case-sensitive"
-                yield Finding(f"no table matches {pattern}", remedy, is_name or not self.tables)
+                yield Finding(f"no table matches {pattern}", remedy, is_error)
 
     def findings(self) -> Iterator[Finding]:
         """The problems of all tables, in the order in which to remedy them."""

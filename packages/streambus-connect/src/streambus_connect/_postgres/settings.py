@@ -27,6 +27,11 @@ def matches(name: str, *patterns: str) -> bool:
     )
 
 
+def is_name(pattern: str) -> bool:
+    """Whether a pattern matches only itself, so that the lack of a match is a mistake."""
+    return "*" not in pattern and not pattern.startswith("re:")
+
+
 def default_name(connector: str) -> str:
     """The name of a connector's slot and publication. A checksum keeps adjusted names distinct."""
     name = re.sub(r"[^a-z0-9_]", "_", connector.lower())[:44]

@@ -72,8 +72,11 @@ class PostgresSource(Source):
             self.settings, self.context, self._connection, self._publication, self._stream, start
         )
         self._stack.callback(self._reader.close)
-        for each in self._publication.unmatched():
+        for each in (*self._publication.unmatched(), *self._column_findings()):
             self.context.warn(each.problem)
+
+    def _column_findings(self) -> Iterator[Finding]:
+        return column_findings(self._connection, self.settings, self._publication.tables.values())
 
     def read(self, limits: Limits) -> tuple[list[SourceRecord], Json]:
         return self._reader.read(limits), msgspec.to_builtins(self._position)
@@ -114,7 +117,7 @@ class PostgresSource(Source):
             self._slot.verify_replay(self._publication.name, stored)
             return stored
         if stored is None:
-            _require(self._publication.findings())
+            _require((*self._publication.findings(), *self._column_findings()))
             return self._start(snapshot=self.settings.snapshot)
         position = self._start(snapshot=False)
         self._slot.take_over(self._publication.name, stored, position)
@@ -138,7 +141,7 @@ class PostgresSource(Source):
             stored, connection = parse_position(position), self._connection
             yield from (problems := list(server_findings(connection)))
             yield from dict.fromkeys(self._publication.findings())
-            yield from column_findings(connection, self.settings, self._publication.tables.values())
+            yield from self._column_findings()
             if isinstance(stored, Position):
                 yield from self._publication.missed(stored)
             if not problems:
@@ -166,7 +169,7 @@ class PostgresSource(Source):
             self._publication.drop()
             return None
         _require(server_findings(self._connection))
-        _require(self._publication.findings())
+        _require((*self._publication.findings(), *self._column_findings()))
         for pattern in request.tables:
             if not any(matches(each, pattern) for each in self._publication.tables):
                 raise ConfigError(pattern, "is not a table of this source; use schema.table")
