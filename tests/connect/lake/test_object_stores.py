@@ -75,6 +75,12 @@ def test_unknown_storage_option_is_named(proxy, tmp_path, kind):
         Lake(tmp_path, kind, path=proxy.url, storage_options={"colour": "x"}).write({"id": 0})
 
 
+def test_endpoint_without_a_permitted_scheme_is_named(proxy, tmp_path, kind):
+    for options in ({"endpoint": f"127.0.0.1:{proxy.server_port}"}, {"allow_http": False}):
+        with pytest.raises(ConfigError, match="allow_http = true"):
+            Lake(tmp_path, kind, path=proxy.url, storage_options=options).write({"id": 0})
+
+
 @pytest.mark.parametrize("proxy", ["seaweedfs"], indirect=True)
 def test_refused_login_is_an_outage(proxy, tmp_path, kind):
     lake = Lake(tmp_path, kind, path=proxy.url, storage_options={"secret_access_key": "wrong"})

@@ -168,6 +168,8 @@ def test_metadata_becomes_columns(tmp_path, kind):
     ("kind", "settings"),
     [
         ("parquet", {"path": "ftp://127.0.0.1/x"}),
+        ("parquet", {"path": "s3:/bucket/x"}),
+        ("parquet", {"path": "$HOME/lake"}),
         ("parquet", {"path": "lake/{table}"}),
         ("parquet", {"date_folders": "../%Y"}),
         ("parquet", {"columns": {"a": "decimal(39,0)"}}),

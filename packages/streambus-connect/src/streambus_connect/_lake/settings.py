@@ -27,8 +27,10 @@ class LakeSettings:
     unwrap: bool = False
 
     def __post_init__(self) -> None:
-        if not self.path or ("://" in self.path and not _URL.fullmatch(self.path)):
+        if re.search(r"^$|^\w+:/|://", self.path) and not _URL.fullmatch(self.path):
             raise ConfigError("path", "must be a folder, or s3://, gs:// or az://BUCKET/PREFIX")
+        if self.path.startswith("$"):
+            raise ConfigError("path", "starts with $; write a variable as ${VARIABLE}")
         if re.search(r"[{}\0]", self.path.replace("{topic}", "")):
             raise ConfigError("path", "has an unknown placeholder; use {topic}")
         for name, value in self.storage_options.items():  # the library panics on such a header

@@ -98,12 +98,24 @@ class Folder:
         (self.root / name).unlink(missing_ok=True)
 
 
+def _check_endpoint(options: dict[str, str]) -> None:
+    """The library panics without a scheme, and refuses HTTP without saying so."""
+    names = ("endpoint", "endpoint_url")
+    given = [each for key, each in options.items() if key.removeprefix("aws_") in names]
+    allows_http = options["allow_http"].lower() in ("true", "1", "yes", "y", "on")
+    for each in given or filter(None, (os.environ.get(f"AWS_{x.upper()}") for x in names)):
+        if not re.fullmatch(r"(?i)https?://\S+" if allows_http else r"(?i)https://\S+", each):
+            raise ConfigError("the endpoint", "needs https://, or http:// and allow_http = true")
+
+
 class Bucket:
     """A prefix in an object store, with the methods of `Folder`."""
 
     def __init__(self, url: str, options: dict[str, str]) -> None:
         self.root = url
         self._is_probed = False
+        if url.startswith("s3:"):
+            _check_endpoint(options)
         config: Any = {key: each for key, each in options.items() if key not in _CLIENT_OPTIONS}
         client: Any = {key: each for key, each in options.items() if key in _CLIENT_OPTIONS}
         try:
