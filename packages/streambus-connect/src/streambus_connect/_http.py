@@ -115,7 +115,7 @@ class _DeadlineReader(io.RawIOBase):
 
     def readinto(self, buffer: Any) -> int | None:
         if (left_s := self._deadline - time.monotonic()) <= 0:
-            raise TimeoutError
+            raise TimeoutError("timed out")
         self._socket.settimeout(left_s)
         return self._raw.readinto(buffer)
 
@@ -196,7 +196,8 @@ class HttpSink(RecordSink):
                 retries=False, redirect=False, assert_same_host=False, preload_content=False,
             )  # fmt: skip
         except HTTPError as error:
-            raise OutageError(f"no response from {self._url.netloc}: {error}") from None
+            cause = error.__cause__ or error
+            raise OutageError(f"no response from {self._url.netloc}: {cause}") from None
         body = _short_body(response).strip().replace(self._login, "***")
         if 200 <= response.status < 300:
             return
@@ -225,7 +226,9 @@ class HttpSink(RecordSink):
             remedy = "start the server, or correct url"
             if "SSL" in type(error).__name__:
                 remedy = "set ca_file to the PEM file of the server's CA, and check the host in url"
-            yield Finding(f"cannot connect to {self._url.netloc}: {error}", remedy)
+            yield Finding(
+                f"cannot connect to {self._url.netloc}: {error.__cause__ or error}", remedy
+            )
 
     def close(self) -> None:
         """Close the connections."""
