@@ -22,10 +22,10 @@ def events(pipeline):
 
 @pytest.fixture
 def sink(pipeline, events):
-    """Two partitions with three records each, one minute apart."""
+    """Two partitions with three records each, ten minutes apart."""
     pipeline.admin.create_topic("t", partitions=2)
     for at, value in enumerate(numbers(6)):
-        time_ms = int(time.time() - 180 + at % 3 * 60) * 1000
+        time_ms = int(time.time() - 1800 + at % 3 * 600) * 1000
         pipeline.producer.send("t", value, partition=at // 3, timestamp_ms=time_ms)
     return pipeline.sink(type=SINK, path=events.path, topics=["t"])
 
@@ -117,7 +117,7 @@ def test_task_outside_its_group_counts_until_its_report_is_old(pipeline, sink, a
 
 @pytest.mark.parametrize(
     ("options", "repeated"),
-    [("earliest", "012345"), ("2", "25"), ("@-175s", "1245"), ("1 --topic t:1", "45")],
+    [("earliest", "012345"), ("2", "25"), ("@-1795s", "1245"), ("1 --topic t:1", "45")],
 )
 def test_reset_moves_a_sink_in_destination_and_group(pipeline, sink, events, options, repeated):
     connect(pipeline, "reset", sink, "out", "--yes", "--to", "latest")

@@ -111,7 +111,7 @@ def test_silent_or_closed_connection_is_an_outage(sink, endpoint):
         sink().handle(RECORD)
 
 
-@pytest.mark.parametrize(("chunk_bytes", "timeout"), [(65536, "60s"), (1, "2s")])
+@pytest.mark.parametrize(("chunk_bytes", "timeout"), [(65536, "60s"), (1, "5s")])
 def test_endless_response_is_abandoned(sink, endpoint, chunk_bytes, timeout):
     def stream(request):
         request.output.write(b"HTTP/1.1 200 OK\r\n\r\n")

@@ -133,7 +133,8 @@ def test_invalid_setting_is_named(key, value):
 
 def test_queue_worker_gets_each_tick_once_despite_kills(pipeline):
     pipeline.admin.create_queue("workers", "jobs")
-    file = pipeline.source(type="schedule", cron="* * * * * *", topic="jobs", value="sweep")
+    settings = {"cron": "* * * * * *", "missed": "all", "topic": "jobs", "value": "sweep"}
+    file = pipeline.source(type="schedule", **settings)
     count, jobs = 0, []
     with QueueConsumer(pipeline.address, "jobs", group="workers") as queue:
         for _ in range(2):

@@ -92,7 +92,8 @@ def test_crashing_plugin_is_visible_and_restarts_alone(pipeline, events, both, f
     [port] = free_ports(1)
     pipeline.process(both, "--http", str(port))
     wait_for(pipeline, both, "in", state="retrying", error="the process exited with code 9")
-    assert [get(port, path)[0] for path in ("/health", "/health/live", "/x")] == [503, 200, 404]
+    paths = ("/health", "/health/live", "/x")  # a restarted task can be on standby for a moment
+    wait_until(lambda: [get(port, each)[0] for each in paths] == [503, 200, 404], pause_s=0.1)
     log("out: no topic matches events")
     fault("snapshot")
     events.add(numbers(3))

@@ -179,8 +179,8 @@ def test_copy_of_a_file_that_was_last_seen_empty_is_read_once(tail, pause, is_tr
     append(b"1\n")
     shutil.copy(LOG, "app.log.1")
     lines = [] if is_truncated else tail.lines()
-    LOG.write_bytes(b"2\n")
-    assert lines + tail.lines() == [b"1", b"2"]
+    LOG.write_bytes(b"22\n")
+    assert lines + tail.lines() == [b"1", b"22"]
 
 
 def test_hole_after_a_truncation_is_skipped(tail):

@@ -114,7 +114,7 @@ class _Attempt:
                     task.active_at = time.monotonic()
                 with self._lock:
                     if not {each[:2] for each in self._failures}.intersection(health.partitions):
-                        task.on_idle(consumer)
+                        task.on_idle(health)
 
     def _on_assigned(self, partitions: list[TopicPartition]) -> None:
         """Detect gaps. Offsets vanish with their topic, so a topic lists the partitions begun."""

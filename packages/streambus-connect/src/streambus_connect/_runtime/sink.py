@@ -76,7 +76,7 @@ class _Attempt:
                 elif self._buffer and task.failures:  # only a write can prove the recovery
                     self._flush_at = min(self._flush_at, time.monotonic() + 1)
                 else:
-                    task.on_idle(consumer)
+                    task.on_idle(consumer.health())
             self._flush()
 
     def _on_assigned(self, partitions: list[TopicPartition]) -> None:

@@ -38,7 +38,7 @@ def run_source(task: Task, options: SourceOptions) -> None:
                 if health.ok and not task.has_checkpoint and time.monotonic() > look_at:
                     stored_position(task)  # so that a standby also notices the checkpoint's loss
                     look_at = time.monotonic() + _IDLE_INTERVAL_S
-                task.on_idle(checkpoints.consumer)
+                task.on_idle(health)
         limits = Limits()
         while not task.stopping.is_set():
             with task.plugin() as source:
@@ -79,6 +79,6 @@ def _copy(
             source.committed(position)
         if not records:
             checkpoints.poll(max(started + limits.wait_s - time.monotonic(), 0))
-            task.on_idle(checkpoints.consumer)
+            task.on_idle(checkpoints.consumer.health())
         del records, routed  # so that only one batch is in memory
     return limits

@@ -21,7 +21,7 @@ from streambus_connect.errors import ConnectError
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from streambus_client import Admin, Consumer
+    from streambus_client import Admin, ConsumerHealth
     from streambus_connect._config.connector import Connector
     from streambus_connect._runtime.cluster import Cluster
 
@@ -86,9 +86,9 @@ class Task:
         if records:
             self._set_healthy("running")
 
-    def on_idle(self, consumer: Consumer) -> None:
+    def on_idle(self, health: ConsumerHealth) -> None:
         """Derive the state from the group membership, while no record is pending."""
-        health, now = consumer.health(), time.monotonic()
+        now = time.monotonic()
         if health.state != "stalled":
             self.active_at = now
         self._cut_off_at = min(self._cut_off_at, now) if health.state == "cut off" else math.inf
