@@ -21,6 +21,10 @@ class Settings:
     path: str
 
 
+def _open(plugin: Source | Sink) -> closing[sqlite3.Connection]:
+    return closing(sqlite3.connect(plugin.context.folder / plugin.settings.path))
+
+
 class RowSource(Source):
     """Reads new rows. Its position is the last row's id."""
 
@@ -32,7 +36,7 @@ class RowSource(Source):
 
     def read(self, limits: Limits) -> tuple[list[SourceRecord], int]:
         """Return the next rows."""
-        with closing(sqlite3.connect(self.settings.path)) as database:
+        with _open(self) as database:
             query = "select id, value from events where id > ? order by id limit ?"
             rows = database.execute(query, (self.last, limits.records_max)).fetchall()
         self.last = rows[-1][0] if rows else self.last
@@ -46,13 +50,13 @@ class RowSink(Sink):
 
     def positions(self, partitions: list[TopicPartition]) -> Positions:
         """Read the stored positions."""
-        with closing(sqlite3.connect(self.settings.path)) as database:
+        with _open(self) as database:
             rows = database.execute("select * from positions").fetchall()
         return {TopicPartition(*r[:2]): Position(*r[2:]) for r in rows if r[:2] in partitions}
 
     def write(self, batches: list[RecordColumns], old: Positions, new: Positions) -> None:
         """Take the write lock, compare the positions, and write."""
-        with closing(sqlite3.connect(self.settings.path)) as database, database:
+        with _open(self) as database, database:
             database.execute("begin immediate")
             if self.positions(list(new)) != old:
                 raise ConflictError("another task has written these partitions")
