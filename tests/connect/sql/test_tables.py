@@ -50,6 +50,17 @@ def test_record_key_is_preferred_to_a_surrogate_key(target):
     assert target.rows() == [(1, 5, 2)]
 
 
+def test_widened_source_key_overwrites_no_row(target):
+    target.open("id int primary key, site int", mode="cdc")
+    records = [change("c", id=1, site=each) for each in (1, 2)]
+    keys = [{"id": 1}, {"id": 1, "site": 2}]
+    with pytest.raises(OutageError, match="its primary key, as in the records"):
+        target.write(*records, keys=keys)
+    target.sql("alter table t drop constraint t_pkey, add primary key (id, site)")
+    target.write(*records, keys=keys)
+    assert sorted(target.rows()) == [(1, 1), (1, 2)]
+
+
 def test_configured_key_can_change(target):
     target.open("code text unique, id int", mode="cdc", key=("code",))
     target.write(change("c", id=1, code="a"))

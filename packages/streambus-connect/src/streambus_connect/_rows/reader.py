@@ -144,6 +144,12 @@ class RowReader:
             return self._decode("key", [record[:3]], [record.key], _parse_key)[0]
         return None
 
+    def last_keys(self, batches: Sequence[RecordColumns]) -> list[Any]:
+        """The key of each batch's last record."""
+        batches = [each for each in batches if each.keys]
+        origins = [(each.topic, each.partition, each.offsets[-1]) for each in batches]
+        return self._decode("key", origins, [each.keys[-1] for each in batches], _parse_key)
+
     def _decode(
         self, part: str, origins: list[Origin], payloads: list[bytes | None], parse: Convert
     ) -> list[Any]:

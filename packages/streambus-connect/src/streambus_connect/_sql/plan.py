@@ -65,13 +65,19 @@ class Plan:
         """Prefer the setting, then a record key that is unique in the table, then its own key.
 
         Changes without a record key may give two rows the same deferrable key for a moment.
+        Changes whose record key has gained columns would overwrite each other by the old key.
         """
         if self._settings.key:
             return list(self._settings.key)
         primary, indexes = self.table.primary_key, self.table.indexes
         is_deferrable = any(each.is_primary and not each.is_immediate for each in indexes)
-        if is_deferrable and self._settings.mode == "cdc" and not any(any(x.keys) for x in batches):
-            return []
+        if primary and self._settings.mode == "cdc":
+            if is_deferrable and not any(any(each.keys) for each in batches):
+                return []
+            with suppress(InvalidRecordError):
+                for found in reader.last_keys(batches):
+                    if isinstance(found, dict) and found.keys() > set(primary):
+                        return list(found)
         if not primary or len(indexes) > 1:
             with suppress(InvalidRecordError):
                 found = reader.first_key(batches)
@@ -120,6 +126,8 @@ class Plan:
                 yield Finding(f"{table} has no column {quoted(self.missing)}", alteration)
             if key and self.table.is_plain and not self.table.indexes_on(self.key):
                 remedy = f"ALTER TABLE {table} ADD UNIQUE ({key});"
+                if set() < set(self.table.primary_key) < set(self.key) and not settings.key:
+                    remedy = f"make ({key}) its primary key, as in the records, or set key"
                 yield Finding(f"{table} has no unique constraint on its key", remedy)
             if not key and settings.mode == "upsert" and self.changes:
                 yield Finding(f"{table} has no key", "add a primary key, or set key")
