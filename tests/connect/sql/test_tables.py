@@ -301,6 +301,8 @@ def test_check_warns_of_shared_tables_and_unique_values(target):
     shared, unique = target.sink.check([batch, batch._replace(partition=1)])
     assert "same table" in shared.problem
     assert "DEFERRABLE" in unique.remedy
+    target.sink.positions([TopicPartition(each, 0) for each in ("t", "sales.t")])
+    assert "same table" in str(target.sink.context.warnings)
 
 
 def test_remedies_for_row_security_and_foreign_keys(target):

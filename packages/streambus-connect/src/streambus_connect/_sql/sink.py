@@ -94,6 +94,8 @@ class SqlSink(Sink):
 
     def positions(self, partitions: list[TopicPartition]) -> Positions:
         """Read the offsets table."""
+        for finding in check_names(self.settings, sorted({each.topic for each in partitions})):
+            self.context.warn(f"{finding.problem}; remedy: {finding.remedy}")
         with self._session() as database:
             if not database.exists(self._offsets):
                 return {}
