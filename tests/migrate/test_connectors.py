@@ -292,8 +292,9 @@ def test_names_and_variables_stay_distinct(convert):
     assert re.findall(r"group offsets (.*) -o", result.messages) == ["'connect-a b'"]
 
 
-def test_connector_without_a_name_takes_its_files(convert):
+def test_connectors_that_are_converted_one_by_one_get_distinct_names(convert):
     assert convert(json.dumps(DEBEZIUM)).names == ["input"]
+    assert convert(DEBEZIUM | {"name": "订单"}).names != convert(DEBEZIUM | {"name": "客户"}).names
 
 
 @pytest.mark.parametrize("text", ["", "{", "[1]", "<a/>", "a.b=c", '{"config": 1}', "[\n" * 2000])

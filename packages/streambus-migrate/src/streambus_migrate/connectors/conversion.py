@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 import shlex
+import zlib
 from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -75,6 +76,8 @@ def convert_all(
     for connector, original in zip(connectors, originals, strict=True):
         given = original or Path(connector.origin).stem  # equal names would share a position
         name = re.sub(r"[^A-Za-z0-9._-]+", "-", given).lstrip("._-")[:190] or "connector"
+        if not given.isascii():
+            name += f"-{zlib.crc32(ascii(given).encode()):08x}"
         while name in taken or (name != original and name in originals):
             name += "-2"
         prefix = re.sub(r"\W|^(?=\d)", "_", name).upper()
