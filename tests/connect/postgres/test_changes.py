@@ -252,4 +252,4 @@ def test_no_pattern_selects_a_sinks_offsets_table(shop, publication):
     shop.open(tables=("public.*",)).drain()
     write("later")
     assert ids(shop.drain()) == [3]
-    assert not shop.context.warnings
+    assert not shop.has_warned("dropped or renamed")

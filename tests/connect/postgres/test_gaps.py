@@ -73,6 +73,7 @@ def test_resets(shop):
     with pytest.raises(ConfigError, match="not a table"):
         shop.reset("snapshot", "u")
     assert shop.reset("drop").position is None
+    shop.stop()  # a snapshot's temporary slot ends with its server process
     assert not shop.sql("select 1 from pg_replication_slots union select 1 from pg_publication")
 
 

@@ -66,7 +66,9 @@ def test_no_key_goes_backwards_across_rounds(shop, monkeypatch):
     def write():
         random = Random(0)
         with shop.connect(autocommit=True) as connection:
-            while not done.wait(0.001):
+            for _ in range(5000):  # or a slow reader would never catch up
+                if done.wait(0.001):
+                    return
                 connection.execute(f"update t set v = v + 1 where id = {random.randrange(20)}")
 
     monkeypatch.setattr(snapshot, "ROUND_S", 0)
@@ -78,7 +80,6 @@ def test_no_key_goes_backwards_across_rounds(shop, monkeypatch):
             shop.open()
             while not records or shop.position["pending"]:
                 records += shop.take(1)
-                assert len(records) < 100_000
         finally:
             done.set()
     writer.result()

@@ -31,7 +31,7 @@ def test_only_invalid_records_become_dead_letters(pipeline, target):
     file = pipeline.sink(type="sql", url=target.url, topics=["t"], mode="upsert", dead_letters="d")
     pipeline.start(file).wait_for_records(4)
     assert target.rows() == [(1, "x"), (2, "y")]
-    assert sorted(pipeline.values("d")) == sorted(bad)
+    assert sorted(pipeline.values("d", len(bad))) == sorted(bad)
 
 
 def test_restart_and_missing_column_are_retried(pipeline, postgres, database):
