@@ -142,12 +142,22 @@ def test_killing_a_host_under_load_loses_nothing(tmp_path):
                 wait_until(lambda: replica_counts(admin)[lost] == PARTITIONS, pause_s=0.2)
 
 
-def test_recover_takes_all_processes_of_a_directory(service):
+def test_records_survive_a_missing_folder_and_recovery(service):
     service.start("--processes", 2)
     with Admin(service.address) as admin, Producer(service.address) as producer:
         admin.create_topic("t", partitions=PARTITIONS)
         for partition in range(PARTITIONS):
             producer.send("t", b"kept", partition=partition)
+    assert service.stop() == 0
+    folder = service.data / "processes/1"
+    moved = folder.rename(service.folder / "moved")
+    service.start()
+    wait_until(lambda: "processes/1 is missing" in service.get("/health")[1], pause_s=0.2)
+    assert service.stop() == 0
+    moved.rename(folder)
+    service.start()
+    assert read_all(service.address, PARTITIONS) == [[b"kept"]] * PARTITIONS
+
     assert service.stop() == 0
     done = streambus("recover", str(service.data), "--force", "--yes")
     assert done.returncode == 0, done

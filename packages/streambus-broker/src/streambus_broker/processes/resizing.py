@@ -11,9 +11,10 @@ import shutil
 from typing import TYPE_CHECKING
 
 from streambus_broker.config.features import Feature
-from streambus_broker.config.processes import process_node_id
+from streambus_broker.config.processes import FOLDER, process_node_id
 from streambus_broker.controller import commands as c
 from streambus_broker.controller import state_machine
+from streambus_broker.controller.broker_replacement import hosted_partitions
 from streambus_broker.controller.brokers import NO_BROKER
 from streambus_broker.controller.reassignment import target_replicas
 from streambus_broker.errors import RefusedError, UncertainError
@@ -57,8 +58,17 @@ class Resizer:
             return None
         if me.replaced_by != NO_BROKER:
             return "this broker is being replaced"
-        for other in map(state.brokers.get, map(self._id, indexes)):
-            if other is not None and other.host_id != me.host_id:
+        is_only_host = set(map(state.owner, state.brokers)) == {me.broker_id}
+        for index in indexes:
+            if (other := state.brokers.get(self._id(index))) is None:
+                continue
+            # An empty process would leave the in-sync sets, and the restored folder stay out.
+            if is_only_host and any(hosted_partitions(state, other.broker_id)):
+                return (
+                    f"{FOLDER}/{index} is missing, and no other host has its records: restore the"
+                    " folder, or create it empty to give them up; then restart the service"
+                )
+            if other.host_id != me.host_id:
                 return f"node id {other.broker_id} belongs to another host; remove that broker"
         return ""
 
