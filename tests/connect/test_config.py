@@ -39,6 +39,11 @@ class Async(RecordSink):
         pass
 
 
+class Lazy(RecordSink):
+    def handle(self, record):
+        yield
+
+
 SINK = f'[sinks.out]\ntype = "{__name__}:Discard"\ntopics = ["a*"]\n'
 
 
@@ -51,9 +56,10 @@ def load(tmp_path):
     return loaded
 
 
-def test_plugin_that_would_never_be_awaited_is_refused(load):
-    with pytest.raises(ConfigError, match="async def handle"):
-        load(SINK.replace("Discard", "Async"))
+@pytest.mark.parametrize(("plugin", "message"), [("Async", "async def handle"), ("Lazy", "yield")])
+def test_plugin_whose_method_would_never_run_is_refused(load, plugin, message):
+    with pytest.raises(ConfigError, match=message):
+        load(SINK.replace("Discard", plugin))
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])

@@ -164,8 +164,11 @@ def _load_plugin(section: Section, name: str) -> tuple[type, type[Options]]:
             if missing := getattr(plugin, "__abstractmethods__", ()):
                 raise ConfigError("type", f"lacks the methods {', '.join(sorted(missing))}")
             for method in dir(base):  # its call would return at once, and look like a success
-                if inspect.iscoroutinefunction(getattr(plugin, method)):
+                function = getattr(plugin, method)
+                if inspect.iscoroutinefunction(function) or inspect.isasyncgenfunction(function):
                     raise ConfigError("type", f"has `async def {method}`; use a plain `def`")
+                if inspect.isgeneratorfunction(function) and method not in ("check", "topics"):
+                    raise ConfigError("type", f"has `yield` in {method}; use `return`")
             return plugin, options
     bases = " or ".join(each.__name__ for each in _OPTIONS[section.kind])
     raise ConfigError("type", f"must name a subclass of {bases}")
