@@ -12,6 +12,7 @@ import subprocess
 import time
 import tracemalloc
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import nullcontext
 from pathlib import Path
 from random import Random
 
@@ -254,6 +255,20 @@ def test_lost_backlog_stops_the_source_until_the_gap_is_accepted(pipeline, remov
     append(b"4\n", log)
     pipeline.start(file)
     assert sorted(pipeline.values("t", 4)) == [b"1", b"2", b"3", b"4"]
+
+
+@pytest.mark.parametrize("is_copied", [True, False])
+def test_truncation_before_a_files_first_turn_is_a_gap_without_a_copy(tail, pause, is_copied):
+    append(b"1\n", "b.log")
+    os.utime("b.log", (0, 0))
+    append(b"2\n")
+    assert tail.lines(1) == [b"1"]
+    pause()
+    if is_copied:
+        shutil.copy(LOG, "app.log.1")
+    LOG.write_bytes(b"")
+    with nullcontext() if is_copied else pytest.raises(GapError, match="2 unread bytes"):
+        assert tail.lines() == [b"2"]
 
 
 def test_ordinary_rotation_causes_no_warning(tail, pause):

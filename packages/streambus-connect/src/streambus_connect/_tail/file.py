@@ -130,7 +130,8 @@ class TailedFile:
     def observe(self, status: os.stat_result, *, is_rotated: bool) -> bool:
         """Note the file's present state; return False if it was truncated."""
         if has_changed := _stamp(status) != self._stamp:
-            if not self.is_intact():
+            has_shrunk = not self.cursor.offset and status.st_size < self.cursor.unread_bytes
+            if has_shrunk or not self.is_intact():
                 return False
             self._stamp, self.cursor.modified_ns = _stamp(status), status.st_mtime_ns
         if has_changed or is_rotated != self.is_rotated:

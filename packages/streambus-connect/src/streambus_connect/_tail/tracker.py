@@ -4,7 +4,7 @@ Rules:
     1. A cursor follows its file: to another match, within its folder, or by its open descriptor.
     2. When a name's newest file has left it, newer files such as ``NAME.1`` belong to that name
        too. They were created and rotated between two scans, or are copies of ``copytruncate``.
-       The truncation of a file at offset 0 leaves no trace, so each of its changes may be one.
+       The truncation of a file at offset 0 can leave no trace, so each of its changes may be one.
     3. A missing file keeps its cursor for a day, unless a new file needs the room.
     4. If a file with unread lines is missing, or truncated without a copy, that is a gap.
 """
