@@ -11,7 +11,7 @@ import pytest
 from streambus_broker import EmbeddedBroker
 from streambus_broker.http.metrics.broker import Metrics
 from streambus_client import Admin, Producer
-from tests.remote.support import SETTINGS, TIERED
+from tests.remote.support import REAL_TIME_SETTINGS, TIERED
 from tests.repository.conftest import ROOT
 from tests.support.command_line import streambus
 from tests.support.waiting import wait_until
@@ -27,7 +27,7 @@ def run(broker, line, code=0):
 def site(tmp_path_factory):
     folder, key = tmp_path_factory.mktemp("tier"), tmp_path_factory.mktemp("keys") / "key"
     streambus("backup", "key", str(key))
-    settings = SETTINGS | {"tier_key": str(key), "tier_delete_delay_ms": 3_600_000}
+    settings = REAL_TIME_SETTINGS | {"tier_key": str(key)}
     with EmbeddedBroker(**settings) as broker, Admin(broker.address) as admin:
         run(broker, f"tier start {folder}")
         admin.create_topic("t", config=TIERED)

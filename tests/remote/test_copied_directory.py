@@ -32,5 +32,5 @@ def test_only_a_copied_directory_needs_a_take_over(tmp_path, monkeypatch):
         Admin(broker.address) as admin,
     ):
         wait_until(lambda: "tier_suspended" in str(admin.cluster_health()), pause_s=0.1)
-        status = admin.start_tiering(str(store), take_over=True)
-    assert (status.is_suspended, status.problems) == (False, ())
+        assert not admin.start_tiering(str(store), take_over=True).is_suspended
+        wait_until(lambda: not admin.describe_tiering().problems, "the next check", pause_s=0.1)

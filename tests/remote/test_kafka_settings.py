@@ -8,7 +8,7 @@ from streambus_broker import EmbeddedBroker
 from streambus_client import Admin, Producer
 from streambus_protocol.kafka import KafkaErrorCode as Code
 from tests.broker.kafka import test_kafka_topic_settings as kafka
-from tests.remote.support import SETTINGS
+from tests.remote.support import REAL_TIME_SETTINGS
 from tests.support.kafka_client import KafkaClient
 from tests.support.waiting import wait_until
 
@@ -18,7 +18,7 @@ TIERED = {ENABLE: "true", LOCAL_MS: "1000"}
 
 @pytest.fixture(scope="module")
 def broker():
-    with EmbeddedBroker(kafka=True, **SETTINGS) as running:
+    with EmbeddedBroker(kafka=True, **REAL_TIME_SETTINGS) as running:
         yield running
 
 

@@ -12,7 +12,14 @@ from tests.queues.raw import REJECT, RELEASE, offsets, simulated
 from tests.queues.share_client import Member
 from tests.queues.test_listing import client, listed
 from tests.queues.test_share_requests import fill
-from tests.remote.support import SETTINGS, TIERED, logs, start_tiering, until_remote
+from tests.remote.support import (
+    REAL_TIME_SETTINGS,
+    SETTINGS,
+    TIERED,
+    logs,
+    start_tiering,
+    until_remote,
+)
 from tests.support.kafka_client import KafkaClient
 from tests.support.waiting import wait_until
 
@@ -161,7 +168,7 @@ async def test_a_queue_starts_at_a_time_in_the_remote_log(world):
 
 def test_a_kafka_share_group_reads_remote_records(tmp_path):
     (folder := tmp_path / "tier").mkdir()
-    config = config_for(tmp_path / "data", kafka_listen="127.0.0.1:0", **SETTINGS)
+    config = config_for(tmp_path / "data", kafka_listen="127.0.0.1:0", **REAL_TIME_SETTINGS)
     with (
         EmbeddedBroker(config) as broker,
         Admin(broker.address) as admin,

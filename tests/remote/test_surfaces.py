@@ -15,7 +15,7 @@ from streambus_broker.objects.store import open_store
 from streambus_broker.remote.names import SEGMENT, UNFINISHED, ObjectName, parse_name
 from streambus_client import Admin, Producer, read_topic
 from tests.broker.console.conftest import ConsoleClient
-from tests.remote.support import SETTINGS, TIERED
+from tests.remote.support import REAL_TIME_SETTINGS, TIERED
 from tests.support.waiting import wait_until
 
 COUNT = 20
@@ -31,7 +31,11 @@ def folder(tmp_path_factory):
 def broker(tmp_path_factory, folder):
     key = tmp_path_factory.mktemp("keys") / "key"
     key.write_text("ab" * 32)
-    settings = SETTINGS | {"tier_key": str(key), "tier_cache_bytes": 0, "http": "127.0.0.1:0"}
+    settings = REAL_TIME_SETTINGS | {
+        "tier_key": str(key),
+        "tier_cache_bytes": 0,
+        "http": "127.0.0.1:0",
+    }
     with (
         EmbeddedBroker(kafka=True, http_api=True, **settings) as running,
         Admin(running.address) as admin,
