@@ -61,6 +61,8 @@ class Resizer:
         is_only_host = set(map(state.owner, state.brokers)) == {me.broker_id}
         for index in indexes:
             if (other := state.brokers.get(self._id(index))) is None:
+                if me.maintenance:  # a new broker would get leaderships and replicas
+                    return "more processes start when this host's maintenance ends"
                 continue
             # An empty process would leave the in-sync sets, and the restored folder stay out.
             if is_only_host and any(hosted_partitions(state, other.broker_id)):
