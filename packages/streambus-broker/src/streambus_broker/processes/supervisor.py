@@ -152,8 +152,15 @@ class Supervisor:
     def _launch(self, index: int) -> None:
         self._unstarted.discard(index)
         self._existing.add(index)
-        self._children[index] = Child(index, self._log_stream, self._logger, self._assign_http)
+        self._children[index] = Child(index, self._log_stream, self._logger, self._on_listening)
         self._spawn(self._keep_running(self._children[index]))
+
+    def _on_listening(self) -> None:
+        self._assign_http()
+        has_tls = {i: e.start.shared["security"] for i, e in self._children.items() if e.start}
+        if has_tls.get(0) and not all(has_tls.values()):  # `security init` or a token, since then
+            self._logger.info("supervise", "restarting with the certificates that process 0 found")
+            self._ending.set()
 
     def _assign_http(self) -> None:
         """Give the HTTP port to the most stable process, unless one serves it already."""
