@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import json
 import os
+import signal
 import socket
 import sys
 from typing import TYPE_CHECKING, Any, NamedTuple, TextIO
@@ -21,6 +22,8 @@ if TYPE_CHECKING:
     from streambus_broker.telemetry.logs import Logger
 
 _READ_BYTES = 64 * 1024
+_CLEAN_CODES = (0, *Exit, -signal.SIGTERM)
+"""A process that has listened handles SIGTERM until its broker has stopped."""
 
 
 class Start(NamedTuple):
@@ -129,7 +132,7 @@ class Child:
                 # Not a signal: the init system may have sent one, and a second ends it at once.
                 with contextlib.suppress(ConnectionError):
                     await channel.call("stop")
-                return await process.wait() in (0, *Exit) or not was_listening
+                return await process.wait() in _CLEAN_CODES or not was_listening
         except TimeoutError:
             event = f"process {self.index} did not stop within {timeout_s:g} s, and is killed"
             self._logger.error("supervise", event, category="internal")
