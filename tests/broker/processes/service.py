@@ -104,6 +104,25 @@ def replica_counts(admin):
     return Counter(n for each in admin.describe_topic("t").partitions for n in each.replicas)
 
 
+def create_topic(admin, brokers):
+    """Create ``t`` on all brokers. One that is late, or fenced for a moment, would get nothing."""
+
+    def alive():
+        return {e.node_id: e.epoch for e in admin.describe_cluster().members if e.state == "alive"}
+
+    def is_on_all():
+        if len(before := alive()) < brokers:
+            return False
+        admin.create_topic("t", partitions=PARTITIONS)
+        if len(replica_counts(admin)) == brokers:
+            return True
+        assert alive() != before, "the placement left out a live broker"
+        admin.delete_topic("t")
+        return False
+
+    wait_until(is_on_all, f"replicas on {brokers} brokers", pause_s=0.2)
+
+
 @contextlib.contextmanager
 def checked_load(address, **options):
     """Write to every partition of ``t``, and finally find each record once, in order.

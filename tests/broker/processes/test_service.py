@@ -21,6 +21,7 @@ from tests.broker.processes.service import (
     PARTITIONS,
     Service,
     checked_load,
+    create_topic,
     read_all,
     replica_counts,
 )
@@ -52,36 +53,44 @@ def test_directory_grows_and_shrinks_under_load_despite_kills(service):
         service.start()  # the flag is forgotten
         service.wait_settled(3)
         with Admin(service.address) as admin:
-            assert replica_counts(admin) == {1: 4, 1000101: 4, 1000102: 4}
+            wait_until(lambda: replica_counts(admin) == {1: 4, 1000101: 4, 1000102: 4}, pause_s=0.2)
         advance()
         assert service.stop() == 0
         kill_while_moving(1)
         service.start()
         service.wait_settled(1)
+        with Admin(service.address) as admin:
+            admin.alter_member(1, "maintenance_on")
         assert service.stop() == 0
         assert sorted(os.listdir(service.data)) == ["RESERVE", "data", "meta"]
         service.start("--processes", 2)  # reuses the id of a removed broker
-        service.wait_settled(2)
+        wait_until(lambda: "maintenance ends" in service.get("/health")[1], pause_s=0.2)
         with Admin(service.address) as admin:
-            assert replica_counts(admin) == {1: 6, 1000101: 6}
+            assert len(admin.describe_cluster().members) == 1
+            admin.alter_member(1, "maintenance_off")
+            service.wait_settled(2)
+            wait_until(lambda: replica_counts(admin) == {1: 6, 1000101: 6}, pause_s=0.2)
 
 
 def test_secured_service_survives_crashes_hangs_and_restarts(service, tmp_path):
     def metric(name):
         families = text_string_to_metric_families(service.get("/metrics")[1])
-        [family] = (each for each in families if each.name == name)
-        return {each.labels["process"]: each.value for each in family.samples}
+        # A slow process is left out of the page.
+        return {e.labels["process"]: e.value for f in families if f.name == name for e in f.samples}
 
     profile, settings = tmp_path / "profile", tmp_path / "broker.toml"
+    settings.write_text("processes = 2")
+    service.start("--config", settings)
+    service.wait_settled(2)
     done = streambus("security", "init", "--data-dir", str(service.data), "--profile", str(profile))
     assert done.returncode == 0, done
     ca, *pair = (profile / name for name in ("ca.crt", "client.crt", "client.key"))
     service.tls = ssl.create_default_context(cafile=ca)
     service.tls.load_cert_chain(*pair)
-    settings.write_text("processes = 2")
-    service.start("--config", settings)
+    service.crash(0)  # the certificates must take effect in all processes at once
+    service.wait_settled(2)
     with Admin(service.address, security=Security(ca, *pair)) as admin:
-        admin.create_topic("t", partitions=PARTITIONS)
+        create_topic(admin, brokers=2)
         assert replica_counts(admin) == {1: 6, 1000101: 6}
         admin.add_user("admin", "a long enough password")
         login = Security(ca, user="admin", password="a long enough password")
@@ -120,8 +129,7 @@ def test_killing_a_host_under_load_loses_nothing(tmp_path):
             host.wait_settled(count)
         addresses = ",".join(each.address for each in hosts.values())
         with Admin(addresses) as admin:
-            admin.create_topic("t", partitions=PARTITIONS)
-            assert len(replica_counts(admin)) == 3 * count
+            create_topic(admin, brokers=3 * count)
             victim = admin.describe_cluster().controller
         with checked_load(addresses) as advance:
             hosts[victim].kill()
@@ -145,7 +153,7 @@ def test_killing_a_host_under_load_loses_nothing(tmp_path):
 def test_records_survive_a_missing_folder_and_recovery(service):
     service.start("--processes", 2)
     with Admin(service.address) as admin, Producer(service.address) as producer:
-        admin.create_topic("t", partitions=PARTITIONS)
+        create_topic(admin, brokers=2)
         for partition in range(PARTITIONS):
             producer.send("t", b"kept", partition=partition)
     assert service.stop() == 0
@@ -190,7 +198,7 @@ def test_planned_stops_are_clean_and_quiet_under_any_init_system(service):
     # The whole control group is signalled, and process 1 hears from the supervisor first.
     service.signal(0, signal.SIGSTOP)  # delays the end of process 1
     service.server.request_stop()
-    time.sleep(0.2)
+    time.sleep(0.2)  # makes that order likely; the stop is clean in any order
     for index, number in ((1, signal.SIGTERM), (0, signal.SIGTERM), (0, signal.SIGCONT)):
         with contextlib.suppress(ProcessLookupError):
             service.signal(index, number)
