@@ -203,6 +203,18 @@ def test_a_damaged_segment_is_reported_and_never_skipped(damage):
     run(scenario)
 
 
+def test_a_kafka_search_by_time_waits_for_a_slow_store():
+    async def scenario(cluster, broker):
+        cluster.bucket.answers_s = 3
+        wanted = (list_offsets.ListOffsetsPartition(0, timestamp=5),)
+        topics = (list_offsets.ListOffsetsTopic("t", wanted),)
+        async with kafka_connection(broker) as send:
+            response = await send(list_offsets.ListOffsetsRequest(-1, topics=topics), 7)
+        assert response.topics[0].partitions[0].offset == 5
+
+    run(scenario)
+
+
 def test_kafka_clients_query_the_tiers_without_the_store():
     async def scenario(cluster, broker):
         cluster.bucket.failing = 1

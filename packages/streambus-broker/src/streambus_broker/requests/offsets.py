@@ -13,6 +13,7 @@ from streambus_protocol import (
     EARLIEST,
     LATEST,
     MAX_TIMESTAMP,
+    ApiKey,
     EpochEndOffset,
     ErrorCode,
     FoundOffset,
@@ -32,6 +33,9 @@ if TYPE_CHECKING:
     from streambus_protocol import EpochQuery, OffsetQuery
 
 _ResponseT = TypeVar("_ResponseT")
+
+_KAFKA_WAIT_S = 20.0
+"""librdkafka hardly retries a search by time. Java's clients wait 30 s for a response."""
 
 
 class OffsetsApi:
@@ -98,7 +102,8 @@ class OffsetsApi:
                 if call.connection.transport.is_closing():
                     raise RefusedError(ErrorCode.REQUEST_TIMED_OUT, "the client has disconnected")
                 found.append(attempt(query))
-            deadline_s = node.loop.time() + DOWNLOAD_WAIT_S
+            is_kafka_search = call.api is ApiKey.LIST_OFFSETS and not call.connection.serves_brokers
+            deadline_s = node.loop.time() + (_KAFKA_WAIT_S if is_kafka_search else DOWNLOAD_WAIT_S)
             for at in [at for at, result in enumerate(found) if result is None]:
                 await time_slice.yield_if_expired()
                 try:
