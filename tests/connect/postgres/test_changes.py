@@ -49,6 +49,20 @@ def test_full_identity_fills_unchanged_toast_values(shop):
     assert full["before"] == full["after"] == inserted["after"]
 
 
+@pytest.mark.parametrize("identity", ["default", "full"])
+def test_value_that_equals_the_toast_placeholder_reaches_a_sink(shop, identity):
+    shop.sql(f"alter table t add big text, replica identity {identity}; create schema copy")
+    shop.sql("create table copy.t (like t including all)")
+    shop.sql(f"insert into t values (1, '__debezium_unavailable_value', ''), (2, '', {LARGE})")
+    shop.sql("update t set v = '__debezium_unavailable_value' where id = 2")
+    with closing(
+        SqlSink(SqlSettings(url=shop.url, mode="cdc", table="copy.t"), shop.context)
+    ) as sink:
+        for each in shop.drain():
+            sink.write([RecordColumns("t", 0, [0], [0], [each.key], [each.value], None)], {}, {})
+    assert shop.sql("table copy.t order by id") == shop.sql("table t order by id")
+
+
 @pytest.mark.parametrize("confirm", [True, False])
 def test_restart_inside_copy_loses_nothing(shop, confirm):
     """debezium/debezium#7531: the rows of a COPY share LSNs."""

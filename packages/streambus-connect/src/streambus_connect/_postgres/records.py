@@ -23,6 +23,7 @@ from streambus_connect._postgres.pgoutput import (
 )
 from streambus_connect._postgres.settings import OutboxColumn, PostgresSettings
 from streambus_connect._postgres.values import encoding_of, fields
+from streambus_connect._rows.changes import placeholders
 from streambus_connect._version import __version__
 
 if TYPE_CHECKING:
@@ -192,11 +193,18 @@ class TableFormat:
             del values[name]
         return values
 
-    def _value(self, op: bytes, old: Json, new: Json, lsn: int, stamp: bytes, now: bytes) -> bytes:
+    def _ending(self, now: bytes, row: Row, values: dict[str, Json]) -> bytes:
+        """Name the unchanged columns if a real value looks like the placeholder for one."""
+        if not (found := placeholders(values)):
+            return now
+        unchanged = [name for name in found if row[self._names.index(name)] is UNCHANGED]
+        return now if unchanged == found else b'%b,"unchanged":%b' % (now, _encode(unchanged))
+
+    def _value(self, op: bytes, old: Json, new: Json, lsn: int, stamp: bytes, end: bytes) -> bytes:
         at = b"%d" % lsn
         value = b"".join((
             b'{"before":', _encode(old), b',"after":', _encode(new), self._source, stamp, at,
-            b'\\"]","lsn":', at, b'},"transaction":null,"op":"', op, b'",', now, b"}",
+            b'\\"]","lsn":', at, b'},"transaction":null,"op":"', op, b'",', end, b"}",
         ))  # fmt: skip
         if self._settings.unwrap:
             row = old if new is None else new
@@ -215,7 +223,8 @@ class TableFormat:
         try:
             if change.old is None and new is not None:
                 after = self._values(new, is_partial=op != b"r" and UNCHANGED in new)
-                key, value = self._key(new), self._value(op, None, after, lsn, stamp, batch.now)
+                end = batch.now if op == b"r" else self._ending(batch.now, new, after)
+                key, value = self._key(new), self._value(op, None, after, lsn, stamp, end)
                 batch.add(SourceRecord(self._topic, value, key, _Location(self.name, lsn, key)))
             else:
                 for record in self._replace(change, stamp, batch.now):
@@ -232,7 +241,7 @@ class TableFormat:
         """The records of a change that has an old row. A new key is a delete and a create."""
 
         def record(op: bytes, old: Json, new: Json, key: bytes | None) -> SourceRecord:
-            value = self._value(op, old, new, change.lsn, stamp, now)
+            value = self._value(op, old, new, change.lsn, stamp, now if new is None else end)
             return SourceRecord(self._topic, value, key, _Location(self.name, change.lsn, key))
 
         old = change.old or []
@@ -241,6 +250,7 @@ class TableFormat:
             return self._deletion(record(b"d", before, None, old_key))
         new = [(was or x) if x is UNCHANGED else x for was, x in zip(old, change.new, strict=True)]
         key, after = self._key(new), self._values(new, is_partial=UNCHANGED in new)
+        end = self._ending(now, new, after)
         if key == old_key:
             return [record(b"u", before if change.is_full or not self.key else None, after, key)]
         if UNCHANGED in new:

@@ -107,7 +107,9 @@ def change_of(origin: Origin, key: Any, value: Any, *, envelopes: bool) -> Chang
             return Change(origin, key, None, before, op)
     if not isinstance(row, dict):
         raise ValueError("the row is not a JSON object")
-    unchanged = () if op == "r" else placeholders(row)
+    unchanged = [] if op == "r" else placeholders(row)
+    if unchanged and envelopes and isinstance(listed := value.get("unchanged"), list):
+        unchanged = [name for name in unchanged if name in listed]  # the others are real values
     for name in unchanged:
         if op == "c":
             raise ValueError(f"the new row lacks the value of {name}; {_NEEDS_FULL}")

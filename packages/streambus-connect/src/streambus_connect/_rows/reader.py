@@ -37,6 +37,7 @@ class _Envelope(TypedDict, total=False):
     op: Any
     before: Any
     after: Any
+    unchanged: Any
 
 
 _envelope = msgspec.json.Decoder(_Envelope, float_hook=Decimal).decode
