@@ -339,7 +339,9 @@ class ProduceCall(OrderedCall):
             self._first_batches[index] = stream
         elif leads and (is_v2 or stream in firsts):
             detail = f"producer {stream.producer_id} has to send sequence number 0 first"
-            raise RefusedError(ErrorCode.OUT_OF_ORDER_SEQUENCE, detail)
+            refusal = self._node.replica(stream.topic, stream.partition).refusal
+            now_s = self._node.steady_s()
+            raise RefusedError(*refusal.report(ErrorCode.OUT_OF_ORDER_SEQUENCE, detail, now_s))
 
     # --- the response --------------------------------------------------------------------------
 

@@ -11,6 +11,7 @@ from bisect import bisect_left, insort
 from typing import TYPE_CHECKING
 
 from streambus_broker.partitions.leader import LeaderReplication
+from streambus_broker.partitions.refusals import RecentRefusal
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -58,6 +59,7 @@ class Replica:
         marker_linger: The transaction markers delayed until the next batch; None before the first
             marker.
         pending_sync: The latest appends of this leadership for which a sync was scheduled.
+        refusal: Its last temporary refusal of a Kafka producer's batch.
     """
 
     __slots__ = (
@@ -69,6 +71,7 @@ class Replica:
         "partition",
         "pending_sync",
         "record",
+        "refusal",
         "stored",
         "topic",
         "waiting",
@@ -87,6 +90,7 @@ class Replica:
         self.marker_linger: MarkerLinger | None = None
         self.waiting: list[CommitWaiter] = []
         self.pending_sync: PendingSync | None = None
+        self.refusal = RecentRefusal()
         self._count = 0
 
     @property

@@ -342,7 +342,8 @@ class ProduceApi:
             except (ProtocolError, StorageError, RefusedError) as error:
                 if isinstance(error, WriteStallError) and self._waits_for_storage(pending):
                     return False
-                results.append(self._error_result(error))
+                kafka_replica = node.find_replica(topic, partition) if validated else None
+                results.append(self._error_result(error, kafka_replica))
                 continue
             if count:  # else it was a duplicate
                 self.batches += 1
@@ -364,12 +365,14 @@ class ProduceApi:
             pending.stall_deadline_s = deadline_s
         return pending.stalled
 
-    def _error_result(self, error: Exception) -> _Result:
+    def _error_result(self, error: Exception, kafka_replica: Replica | None) -> _Result:
         if isinstance(error, StorageError):
             code, detail = self._node.storage.record_failure("append", error)
         else:
             assert isinstance(error, ProtocolError | RefusedError)
             code, detail = ErrorCode(error.code), str(error)
+        if kafka_replica is not None:
+            code, detail = kafka_replica.refusal.report(code, detail, self._node.steady_s())
         self.rejected[code] = self.rejected.get(code, 0) + 1
         return (code, detail, -1, -1, -1)
 
