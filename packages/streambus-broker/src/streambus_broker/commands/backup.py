@@ -205,10 +205,10 @@ def key(
         typer.Argument(parser=options.optional_path, metavar="FILE", help="Key file to create."),
     ],
 ) -> None:
-    """Create a key for encrypted backups.
+    """Create a key for encrypted backups or tiered storage.
 
-    Configure the key on every broker (`backup_key = FILE`), and keep a copy elsewhere: the backup
-    cannot be restored without it.
+    Configure the key on every broker (`backup_key = FILE` or `tier_key = FILE`), and keep a copy
+    elsewhere: the objects cannot be read without it.
     """
     try:
         number = os.open(file, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
@@ -216,7 +216,8 @@ def key(
         _fail(f"{file} exists; nothing was changed", EXIT_EXISTS)
     with open(number, "w", encoding="ascii") as written:
         written.write(os.urandom(32).hex() + "\n")
-    typer.echo(f"{file}: start every broker with backup_key = {file}, and keep a copy elsewhere")
+    setting = f"backup_key = {file} (or tier_key, for tiered storage)"
+    typer.echo(f"{file}: start every broker with {setting}, and keep a copy elsewhere")
 
 
 # --- shared with `streambus restore` -----------------------------------------------------------

@@ -44,7 +44,8 @@ def start(
         typer.Argument(metavar="URL", help="A folder that all brokers share, or a bucket's URL."),
     ],
     take_over: Annotated[
-        bool, typer.Option("--take-over", help="Confirm that no copy of this cluster uses it.")
+        bool,
+        typer.Option("--take-over", help="Claim it from a copy of the cluster, or after a loss."),
     ] = False,
     brokers: Brokers = SERVERS,
     timeout_s: TimeoutS = _REBUILD_TIMEOUT_S,
