@@ -65,6 +65,11 @@ class SegmentBuilder:
         self._data = _reserve(2 * bytes_max)
         self._chunks: list[Extent] = []
 
+    def reuse_buffer(self, stored: SegmentBuilder) -> None:
+        """Before the first chunk, take a stored segment's buffer, whose pages are resident."""
+        self._data = stored._data
+        self._data.seek(0)
+
     def add_chunk(self, batches: Iterable[StoredBatch], stop: int, known: AbortedBatches) -> int:
         """Add the leading batches that fit; return their size, which is 0 once no more fit.
 

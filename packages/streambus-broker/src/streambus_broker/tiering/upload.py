@@ -1,6 +1,6 @@
 """A leader uploads segments, and commits each change of its partitions' remote logs.
 
-A broker builds one segment at a time. Nothing is remembered between rounds: after any failure the
+A broker builds one segment at a time. It remembers no progress: after any failure the
 next round continues from the metadata, and `deletion` removes the objects that were left.
 """
 
@@ -50,6 +50,7 @@ class Uploader:
         self._ownership = ownership
         self._problem: str | None = None
         self._is_store_down = False  # the rest of the round then changes only the metadata
+        self._stored: SegmentBuilder | None = None  # the last upload, while more are due
 
     async def run(self) -> float:
         """Upload in rounds of one segment per partition, until none is due; return the pause."""
@@ -64,6 +65,7 @@ class Uploader:
                         stale = await context.quorum.propose(SetRemoteLogs(tier.claim, changes))
                         has_progress |= len(stale) < len(changes)
             context.report("upload", self._problem)
+        self._stored = None
         return context.rest_s()
 
     async def _gather(self, led: list[Replica], claim: int) -> tuple[RemoteChange, ...]:
@@ -156,6 +158,7 @@ class Uploader:
         if (builder := await self._build(replica, stop, claim)) is None:
             return remote
         segment = await repository.write_segment(builder)
+        self._stored = builder
         counters.uploaded_segments += 1
         counters.uploaded_bytes += segment.size_bytes
         if remote is not None and remote.end_offset < segment.start_offset <= log.earliest_offset:
@@ -180,6 +183,9 @@ class Uploader:
         start, pacer = upload_start(log), ReadPacer(is_urgent=True)
         name, key = self._name(log, SEGMENT, start, claim), self._context.repository().key
         builder = SegmentBuilder(name, key, start, node.config.tier_segment_bytes)
+        if self._stored is not None:  # saves a page fault for each 4 KiB
+            builder.reuse_buffer(self._stored)
+            self._stored = None
         while (
             leading and replica.leading is leading and log.local_start_offset <= builder.end_offset
         ):
