@@ -115,6 +115,16 @@ def test_constraints_of_a_partitioned_table_make_dead_letters(pipeline, tmp_path
     assert sorted(pipeline.values("dead", 4)) == sorted(values[1:5])
 
 
+@pytest.mark.parametrize("value", [1e300, 1e-300])
+def test_a_float_too_long_for_a_partition_folder_is_invalid(lake, value):
+    schema = pa.schema({"id": pa.int64(), "p": pa.float64()})
+    DeltaTable.create(lake.root / "t", schema, partition_by="p")
+    with pytest.raises(InvalidRecordError, match="too long"):
+        apply(lake, ("c", {"id": 0, "p": value}))
+    apply(lake, ("c", {"id": 0, "p": 1e100}))
+    assert lake.rows() == [{"id": 0, "p": 1e100}]
+
+
 def test_bytes_in_a_partition_column_are_refused(lake):
     schema = pa.schema({"id": pa.int64(), "p": pa.binary()})
     DeltaTable.create(lake.root / "t", schema, partition_by="p")

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 from contextlib import suppress
+from decimal import Decimal
 from typing import TYPE_CHECKING, Any
 from urllib.parse import quote, unquote
 
@@ -34,7 +35,10 @@ def _check_partitions(name: str, values: Any) -> None:
     """Each value becomes a folder's name, and text in the log."""
     if values.type == pa.binary():
         raise FatalError(f"the library alters bytes in the partition column {name}; use another")
-    for value in values.cast(pa.string()).unique().drop_null().to_pylist():
+    texts = values.cast(pa.string()).unique().drop_null().to_pylist()
+    if pa.types.is_floating(values.type):  # the library writes no exponent
+        texts = [f"{Decimal(each):f}" for each in texts]
+    for value in texts:
         if not value:  # Delta would read null
             raise InvalidRecordError(f"the partition column {name} is empty")
         if len(f"{quote(name, '')}={quote(value, '')}") > _FOLDER_BYTES_MAX:
