@@ -70,6 +70,8 @@ def test_directory_grows_and_shrinks_under_load_despite_kills(service):
             admin.alter_member(1, "maintenance_off")
             service.wait_settled(2)
             wait_until(lambda: replica_counts(admin) == {1: 6, 1000101: 6}, pause_s=0.2)
+    done = streambus("cluster", "promote", "1000101", address=service.address)
+    assert b"host host-1 has a voter already" in done.stderr
 
 
 def test_secured_service_survives_crashes_hangs_and_restarts(service, tmp_path):

@@ -1,6 +1,7 @@
 """``streambus cluster``: inspect a cluster, and change its members, leaders and replicas."""
 
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from dataclasses import asdict
 from typing import Annotated
 
@@ -32,6 +33,7 @@ from streambus_client._cli._output import (
 )
 from streambus_client._cli._runner import ExitCode, print_message
 from streambus_client._cli.commands import upgrade as upgrading
+from streambus_client.errors import NotAllowedError
 from streambus_client.inputs import options
 
 Node = Annotated[int, typer.Argument(metavar="NODE", help="Node id of the broker.")]
@@ -189,7 +191,23 @@ def promote(
     The promotion takes effect once the broker has caught up.
     """
     outcome = "becomes a voter once it has caught up"
-    _alter(node, "promote", outcome, output, open_admin(brokers, timeout_s))
+    with open_admin(brokers, timeout_s) as admin:
+        _promote(admin, node)
+    _report_change(node, output, action="promote", outcome=outcome)
+
+
+def _promote(admin: Admin, node: int) -> None:
+    members: Sequence[ClusterMember] = ()
+    with suppress(NotAllowedError):  # the caller may operate the cluster, but not see it
+        members = admin.describe_cluster().members
+    admin.alter_member(node, "promote")
+    voting = {each.host_id for each in members if each.role == "voter" and each.node_id != node}
+    for host in (each.host_id for each in members if each.node_id == node):
+        if host and host in voting:
+            print_message(
+                f"warning: host {host} has a voter already, so its failure would cost several"
+                f" votes; `streambus cluster demote {node}` undoes this"
+            )
 
 
 def demote(
@@ -322,7 +340,7 @@ def add(
                 status = f"broker {node} to be alive; it is {member.state}"
             else:
                 if not requested:
-                    admin.alter_member(node, "promote")
+                    _promote(admin, node)
                     requested = True
                     continue
                 status = f"broker {node}: {member.pending or 'to be promoted'}"
