@@ -119,20 +119,31 @@ def plan(load: Load, speeds: Speeds) -> dict[str, str]:
     cores = hosts * processes * process_cores
     share_mb, held_bytes = rate / hosts / 1e6, writes * kept_bytes / hosts
     rebuild_s = held_bytes / processes / speeds.rebuild_bytes_per_s
-    rebuild = f"{rebuild_s / 3600:,.1f} h at least" if spare_hosts else "only from a backup"
+    rebuild = _duration(rebuild_s) if spare_hosts else "only from a backup"
+    storage = f"--retention-days {load.retention_days:g} and --disk-gb {load.disk_gb:g}"
     by_stage = ", ".join(f"{stage} {each:.2f}" for stage, each in stages.items())
     return {
         "hosts": f"{hosts}, for {limit}",
         "brokers": f"{hosts * processes}, with serve --processes {processes}",
         "work": f"{work:.2f} cores: {by_stage}",
         "expected CPU use": f"{used_cores(flow, speeds.costs, cores):.2f} of {cores:g} cores",
-        "each host stores": _gigabytes(held_bytes),
+        "each host stores": f"{_gigabytes(held_bytes)}, with {storage}",
         "each disk writes": f"{2 * writes * share_mb:,.1f} MB/s",
         "each network": f"{writes * share_mb:,.1f} MB/s in, {reads * share_mb:,.1f} MB/s out",
         "rebuilding a host": rebuild,
         "a backup grows by": f"{_gigabytes(rate * _DAY_S)} a day",
-        "restoring everything": f"{kept_bytes / speeds.restore_bytes_per_s / 3600:,.1f} h at least",
+        "restoring everything": _duration(kept_bytes / speeds.restore_bytes_per_s),
     }
+
+
+def _duration(seconds: float) -> str:
+    if seconds < 60:
+        return "under a minute"
+    return (
+        f"{seconds / 60:.0f} min at least"
+        if seconds < 3600
+        else f"{seconds / 3600:,.1f} h at least"
+    )
 
 
 def _gigabytes(size_bytes: float) -> str:

@@ -21,6 +21,8 @@ def test_small_unreplicated_load_without_readers():
     output = render_plan(["--records-per-s=0.1", "--readers=0", "--replicas=1"])
     assert "only from a backup" in output
     assert output.count("under 1 GB") == 2
+    assert "under a minute" in output
+    assert "--retention-days 7 and --disk-gb 2000" in output  # defaults that often decide
 
 
 def test_processes_fit_on_their_host():
