@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 from urllib.parse import parse_qsl, quote, urlencode
 
 from streambus_migrate.config.rules import maps_to, not_needed, not_supported, table
+from streambus_migrate.config.security_keys import is_secret
 from streambus_migrate.config.values import boolean, integer, items
 from streambus_migrate.connectors import patterns, records
 from streambus_migrate.connectors.draft import choice
@@ -130,6 +131,9 @@ def _database(draft: Draft) -> None:
     if given.keys() - _JDBC_KEPT - _JDBC_DROPPED - {"password"}:
         draft.refuse(key, "it has a parameter without a counterpart")
     kept = {name: value for name, value in given.items() if name in _JDBC_KEPT}
+    if any(is_secret("", each) for each in kept.values()):
+        draft.refuse(key, "separate its parameters with &")
+        kept = {}
     query = urlencode(kept, safe="${}/", quote_via=quote)
     draft.put(key, "url", f"{address.removeprefix('jdbc:')}?{query}".removesuffix("?"))
     if draft.raw("connection.password") and "password" not in given:

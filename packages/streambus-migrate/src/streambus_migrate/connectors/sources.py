@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 from urllib.parse import quote, urlencode
 
 from streambus_migrate.config.rules import Disposition, maps_to, not_needed, not_supported, table
+from streambus_migrate.config.security_keys import is_secret
 from streambus_migrate.config.values import boolean, items
 from streambus_migrate.connectors import patterns, records
 from streambus_migrate.connectors.draft import choice
@@ -105,9 +106,13 @@ def _connection(draft: Draft) -> None:
     user, name = (quote(draft.text(f"database.{it}"), safe="${}") for it in ("user", "dbname"))
     host, port = draft.text("database.hostname"), draft.text("database.port", "5432")
     if host and not re.fullmatch(r"[\w.,:${}\[\]-]+:(\d*|\$\{\w+\})", f"{host}:{port}", re.ASCII):
+        host = draft.secret("database.hostname")  # hides a login in it
         draft.refuse("database.hostname", "the host or the port is invalid", Disposition.INVALID)
     keys = ("sslmode", "sslrootcert", "sslcert", "sslkey")
     tls = {key: value for key in keys if (value := draft.text(f"database.{key}"))}
+    for key in [each for each in tls if is_secret("", tls[each])]:
+        del tls[key]
+        draft.refuse(f"database.{key}", "it must be a mode or a file's path")
     query = urlencode(tls, safe="${}/", quote_via=quote)
     url = f"postgresql://{user and user + '@'}{host}:{port}/{name}?{query}"
     draft.put("database.hostname", "url", url.removesuffix("?"))
