@@ -122,7 +122,8 @@ KINDS = {
     "broker_down": Kind(
         "{brokers} at {detail}",
         "Start it, or repair the network. If its disk is lost, start it with an empty directory, or"
-        " run `streambus cluster replace {broker} NEW`.",
+        " run `streambus cluster replace {broker} NEW`; `cluster remove-host` does that for all"
+        " brokers of a host.",
     ),
     "directory_vanished": Kind(
         "{brokers}: storage failed: {detail}",
