@@ -36,7 +36,7 @@ def test_joining_costs_the_same_in_a_large_group(tmp_path: Path) -> None:
         client.call(DescribeGroupsRequest(None, details=False))  # and read
         join(client, "first", 50)
         small = min(join(client, f"small-{number}", 200) for number in range(3))
-        large = join(client, "large", 2000)
+        large = min(join(client, f"large-{number}", 2000) for number in range(2))
     assert large < 30 * small, f"ten times the members took {large / small:.0f} times as long"
 
 

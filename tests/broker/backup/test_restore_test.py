@@ -7,6 +7,8 @@ import time
 from random import Random
 from typing import TYPE_CHECKING
 
+import pytest
+
 from streambus_broker.backup.format import PackedObjects, PartitionOffsets
 from streambus_broker.backup.plan import NEWEST_MS, PartitionPlan, RestorePlan
 from streambus_broker.backup.repository import Repository, opener
@@ -26,7 +28,8 @@ if TYPE_CHECKING:
     from streambus_client import BackupStatus
     from tests.links.sites import Records
 
-WAIT_S_MAX = 50
+WAIT_S_MAX = 280
+"""A restore test runs at the lowest priority, so other tests leave it little CPU time."""
 
 
 def status_when(admin: Admin, holds: Callable[[BackupStatus], object]) -> BackupStatus:
@@ -37,6 +40,7 @@ def status_when(admin: Admin, holds: Callable[[BackupStatus], object]) -> Backup
     return status
 
 
+@pytest.mark.timeout(900)
 def test_restore_test_uses_the_newest_point_and_detects_a_lost_object(tmp_path, monkeypatch):
     # On a busy machine, the periodic sample check would report the object first.
     monkeypatch.setattr("streambus_broker.backup.coordinator.CHECK_S", 3600)
