@@ -198,10 +198,10 @@ _COMMIT = [
     ),
     Mutant(
         "acknowledged-before-committed",
-        "requests.produce",
-        "_is_committed",
-        "replica.leading.high_watermark >= end",
-        "replica.leading.log_end >= end",
+        "requests.delayed_produce",
+        "uncommitted",
+        "leader_state.high_watermark < end",
+        "leader_state.log_end < end",
         "acks=all is answered when the leader has written",
     ),
     Mutant(

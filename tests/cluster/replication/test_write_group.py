@@ -1,4 +1,4 @@
-"""Produce requests that are appended together get the results that they would get one by one."""
+"""Batches that are appended together get the results that they would get one by one."""
 
 import asyncio
 from random import Random
@@ -23,7 +23,7 @@ from streambus_protocol import (
     encode_message,
 )
 
-PRODUCERS, PARTITIONS = 40, 3
+PRODUCERS, PARTITIONS = 40, 6
 
 
 class Client(asyncio.Transport):
@@ -70,12 +70,12 @@ def batch_of(producer, sequence):
     )
 
 
-def requests_of(producer, random):
+def requests_of(producer, random, width):
     """Yield five requests, each with the expected error codes."""
     sequences = [0] * PARTITIONS
     for _ in range(5):
         batches, codes = [], []
-        for partition in random.sample(range(PARTITIONS), 2):
+        for partition in random.sample(range(PARTITIONS), width):
             topic, sequence, code = "t", sequences[partition], 0
             batch = batch_of(producer, sequence)
             match random.randrange(30) if sequence else None:
@@ -101,8 +101,9 @@ async def start(cluster):
     return node, [Client(node) for _ in range(PRODUCERS)]
 
 
+@pytest.mark.parametrize("width", [2, 5])
 @pytest.mark.parametrize("seed", range(3))
-def test_each_acknowledged_batch_is_stored_once_and_survives_a_power_loss(seed):
+def test_each_acknowledged_batch_is_stored_once_and_survives_a_power_loss(seed, width):
     cluster, random = SimulatedCluster(seed, brokers=1), Random(seed)
 
     def check(node, stored):
@@ -117,7 +118,7 @@ def test_each_acknowledged_batch_is_stored_once_and_survives_a_power_loss(seed):
         expected, stored = {client: [] for client in clients}, {}
         for number, client in enumerate(clients):
             twin = Client(node)  # retries the first request after a reconnection
-            for batches, codes in requests_of(number, random):
+            for batches, codes in requests_of(number, random, width):
                 for each in (client,) if twin.sent else (client, twin):
                     each.send(batches)
                     expected.setdefault(each, []).extend(zip(batches, codes, strict=True))
@@ -155,6 +156,45 @@ def test_a_failed_write_appends_nothing_and_can_be_retried():
             client.send([ProducePartition("t", 0, batch_of(number, 0))])
         offsets = [(await client.results())[1].base_offset for client in clients]
         assert sorted(offsets) == list(range(0, 2 * PRODUCERS, 2))
+
+    cluster.run(program)
+
+
+def request_for_all(sequence):
+    return [ProducePartition("t", each, batch_of(1, sequence)) for each in range(PARTITIONS)]
+
+
+def test_a_failed_write_of_one_request_fails_each_of_its_batches():
+    cluster = SimulatedCluster(1, brokers=1)
+
+    async def program():
+        node, (client, *_) = await start(cluster)
+        client.send(request_for_all(0))
+        await client.results()
+        cluster.machines[1].disk.capacity_bytes = 1
+        client.send(request_for_all(2))
+        assert all(each.error for each in (await client.results())[PARTITIONS:])
+        assert [node.logs["t", each].next_offset for each in range(PARTITIONS)] == [2] * PARTITIONS
+        cluster.machines[1].disk.capacity_bytes = None
+        await asyncio.sleep(30)
+        client.send(request_for_all(2))
+        retried = (await client.results())[-PARTITIONS:]
+        assert {(each.error, each.base_offset) for each in retried} == {(0, 2)}
+
+    cluster.run(program)
+
+
+def test_a_failing_waiter_does_not_stop_the_other_commits_of_its_sync():
+    cluster = SimulatedCluster(1, brokers=1)
+
+    async def program():
+        node, (client, *_) = await start(cluster)
+        errors = []
+        node.loop.set_exception_handler(lambda _, context: errors.append(context["exception"]))
+        node.replica("t", 0).when_committed(2, lambda _: 1 / 0)
+        client.send(request_for_all(0), timeout_ms=1000)
+        assert [each.error for each in await client.results()] == [0] * PARTITIONS
+        assert list(map(type, errors)) == [ZeroDivisionError]
 
     cluster.run(program)
 

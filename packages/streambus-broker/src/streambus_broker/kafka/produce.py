@@ -111,6 +111,7 @@ class ProduceCall(OrderedCall):
     """
 
     __slots__ = (
+        "_ahead_ms",
         "_batches",
         "_checked",
         "_codec",
@@ -137,6 +138,7 @@ class ProduceCall(OrderedCall):
         self.unpacking_s = 0.0
         self._node = node
         self._codec = codec
+        self._ahead_ms = node.clock_ms() + _AHEAD_MS_MAX  # only later timestamps need a check
         self._batches, outline = codec.read(frame)
         self._count, self._next = len(self._batches), 0
         self._outlines = [(outline, 0, self._count)]  # each merged request and its batch indexes
@@ -307,7 +309,7 @@ class ProduceCall(OrderedCall):
         header, stored = wrap_produced_batch(
             records, check_inside=node.config.kafka_check_records, decompressed_bytes_max=bytes_max
         )
-        if log.rewrite is not None or header.max_timestamp_ms > node.clock_ms() + _AHEAD_MS_MAX:
+        if log.rewrite is not None or header.max_timestamp_ms > self._ahead_ms:
             self._check_limits(log, stored)
         return header, stored
 

@@ -51,7 +51,7 @@ from streambus_broker.partitions.consumer_sessions import SessionCache
 from streambus_broker.partitions.disk_guard import DiskGuard
 from streambus_broker.partitions.remote_end import continues_remote
 from streambus_broker.partitions.repaired import RepairedLogs
-from streambus_broker.partitions.replica import NO_BROKER, PendingSync, Replica
+from streambus_broker.partitions.replica import NO_BROKER, Replica
 from streambus_broker.partitions.replica_log import ReplicaLog, stored_partitions
 from streambus_broker.partitions.schema_check import SchemaCheck
 from streambus_broker.partitions.session_clock import SessionClock
@@ -74,7 +74,9 @@ if TYPE_CHECKING:
     from streambus_broker.log.store import LogStore
     from streambus_broker.network.server import DataServer
     from streambus_broker.partitions.interfaces import FollowerSide, LeaderSide, MetadataSubscriber
+    from streambus_broker.partitions.leader import LeaderReplication
     from streambus_broker.partitions.replica import CommitWaiter
+    from streambus_broker.partitions.replica_log import WritePosition
     from streambus_broker.telemetry.logs import Logger
 
 COMMIT_S = 10.0
@@ -117,6 +119,7 @@ class Node:
         consumer_sessions: The fetch sessions of consumers.
         schema_check: Checks the schema ids of produced records.
         durability: Notifies callers when their writes to the data tree are synced to disk.
+        pending_sync: The latest appends for which a sync is scheduled.
         storage: Whether the data tree accepts writes.
         disk: Refuses records on a nearly full disk, or in a vanished directory.
         stamps: Detects whether the data directory was replaced by an older copy.
@@ -195,6 +198,7 @@ class Node:
         )
         self.schema_check = SchemaCheck(state, self.steady_s)
         self.durability = DurabilityQueue(store.tree, self.loop, server.flush_dirty)
+        self.pending_sync: _PendingSync | None = None
         server.after_read = self.durability.poll
         self.stamps = DirectoryStamps(self)
         self.repaired = RepairedLogs(store.tree)
@@ -730,42 +734,60 @@ def call_when_committed(
     return waiting
 
 
+class _PendingSync:
+    """The appends that wait for one sync, in all partitions that this broker leads.
+
+    Attributes:
+        sequence: The data tree's last write when the sync was scheduled.
+        number: The `DurabilityQueue.next_sync` that covers them; None if a sync was in progress.
+        written: The leadership that appended to each replica, and the end of its appends.
+    """
+
+    __slots__ = ("number", "sequence", "written")
+
+    def __init__(self, sequence: int) -> None:
+        self.sequence = sequence
+        self.number: int | None = None
+        self.written: dict[Replica, tuple[LeaderReplication, WritePosition]] = {}
+
+
 def schedule_sync(node: Node, replica: Replica) -> None:
     """Advance the leader's own durable offset once its writes so far are synced.
 
-    All appends before a sync begins share one callback.
+    Appends share the latest callback if its sync has not begun, or if no write came after it.
     """
     leader_state, durability = replica.leading, node.durability
     if leader_state is None:
         return
-    pending = replica.pending_sync
-    if (
-        pending is not None
-        and pending.number is not None
-        and pending.number == durability.next_sync
+    pending = node.pending_sync
+    if pending is None or (
+        (pending.number is None or pending.number != durability.next_sync)
+        and pending.sequence != node.store.tree.last_sequence
     ):
-        pending.written = replica.stored.write_position()
-        return
-    pending = replica.pending_sync = PendingSync(leader_state, replica.stored.write_position())
-    durability.when_durable(
-        node.store.tree.last_sequence, partial(_complete_sync, node, replica, pending)
-    )
-    pending.number = durability.next_sync
+        pending = node.pending_sync = _PendingSync(node.store.tree.last_sequence)
+        durability.when_durable(pending.sequence, partial(_complete_sync, node, pending))
+        pending.number = durability.next_sync
+    pending.written[replica] = leader_state, replica.stored.write_position()
 
 
-def _complete_sync(
-    node: Node, replica: Replica, pending: PendingSync, error: Exception | None
-) -> None:
-    leader_state, written = pending.leader_state, pending.written
-    if error is not None:
-        assert isinstance(error, StorageError)
-        _, detail = node.storage.record_failure("sync", error)
-        if replica.leading is leader_state:
-            replica.stop_leading(detail)
-    elif replica.leading is leader_state:
-        replica.stored.mark_durable(written)
-        leader_state.record_sync(written.end)
-        publish_high_watermark(node, replica)
+def _complete_sync(node: Node, pending: _PendingSync, error: Exception | None) -> None:
+    if node.pending_sync is pending:
+        node.pending_sync = None
+    remaining = iter(pending.written.items())
+    try:
+        for replica, (leader_state, written) in remaining:
+            if error is not None:
+                assert isinstance(error, StorageError)
+                _, detail = node.storage.record_failure("sync", error)
+                if replica.leading is leader_state:
+                    replica.stop_leading(detail)
+            elif replica.leading is leader_state:
+                replica.stored.mark_durable(written)
+                leader_state.record_sync(written.end)
+                publish_high_watermark(node, replica)
+    finally:  # a failing callback must not stop the commits of other partitions
+        for replica, _ in remaining:
+            schedule_sync(node, replica)
 
 
 def publish_high_watermark(node: Node, replica: Replica) -> None:

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
     from streambus_broker.controller.records import PartitionRecord
     from streambus_broker.partitions.marker_linger import MarkerLinger
-    from streambus_broker.partitions.replica_log import ReplicaLog, WritePosition
+    from streambus_broker.partitions.replica_log import ReplicaLog
 
 NO_BROKER = -1
 CommitWaiter = tuple[int, int, "Callable[[str | None], None]"]
@@ -26,23 +26,6 @@ CommitWaiter = tuple[int, int, "Callable[[str | None], None]"]
 
 The callback receives None on commit, or the reason why the outcome is unknown here.
 """
-
-
-class PendingSync:
-    """A leader's appends that wait for one sync.
-
-    Attributes:
-        leader_state: The leadership that appended them.
-        written: Their end.
-        number: The `DurabilityQueue.next_sync` that covers them; None if a sync was in progress.
-    """
-
-    __slots__ = ("leader_state", "number", "written")
-
-    def __init__(self, leader_state: LeaderReplication, written: WritePosition) -> None:
-        self.leader_state = leader_state
-        self.written = written
-        self.number: int | None = None
 
 
 class Replica:
@@ -58,7 +41,6 @@ class Replica:
         fetches_from: The leader from which this replica fetches; otherwise NO_BROKER.
         marker_linger: The transaction markers delayed until the next batch; None before the first
             marker.
-        pending_sync: The latest appends of this leadership for which a sync was scheduled.
         refusal: Its last temporary refusal of a Kafka producer's batch.
     """
 
@@ -69,7 +51,6 @@ class Replica:
         "leading",
         "marker_linger",
         "partition",
-        "pending_sync",
         "record",
         "refusal",
         "stored",
@@ -89,7 +70,6 @@ class Replica:
         self.fetches_from = NO_BROKER
         self.marker_linger: MarkerLinger | None = None
         self.waiting: list[CommitWaiter] = []
-        self.pending_sync: PendingSync | None = None
         self.refusal = RecentRefusal()
         self._count = 0
 
@@ -117,7 +97,6 @@ class Replica:
             lag_s_max=lag_s_max,
             now_s=now_s,
         )
-        self.pending_sync = None
         return self.leading
 
     def stop_leading(self, reason: str) -> None:

@@ -1,4 +1,4 @@
-"""Appends the batches of many produce requests with one storage write.
+"""Appends many batches, of one produce request or several, with one storage write.
 
 The checks of a partition and the notification of its readers happen once per group, not once per
 batch. A group takes only requests that `append` would accept and store unchanged. `append` serves
@@ -26,6 +26,7 @@ from streambus_storage import WriteBatch
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
+    from streambus_broker.partitions.leader import LeaderReplication
     from streambus_broker.partitions.node import Node
     from streambus_broker.partitions.replica import Replica
     from streambus_protocol import BatchHeader, ProducePartition
@@ -40,10 +41,11 @@ class PartitionBatches:
         offsets: After the write, the base offset of each batch, and then the log end offset.
     """
 
-    __slots__ = ("batches", "log", "offsets", "producers", "replica")
+    __slots__ = ("batches", "leader_state", "log", "offsets", "producers", "replica")
 
-    def __init__(self, replica: Replica) -> None:
+    def __init__(self, replica: Replica, leader_state: LeaderReplication) -> None:
         self.replica = replica
+        self.leader_state = leader_state
         self.log = replica.stored.log
         self.batches: list[tuple[BatchHeader, bytes]] = []
         self.producers: set[int] = set()
@@ -51,7 +53,7 @@ class PartitionBatches:
 
 
 class WriteGroup:
-    """The batches of requests with ``acks=all`` that are appended together.
+    """The batches of requests that are appended together.
 
     Attributes:
         size_bytes: The size of the batches, after the write.
@@ -113,7 +115,7 @@ class WriteGroup:
             return None
         if leader_state.followers:
             check_min_isr(node, replica, leader_state)
-        target = self._partitions[topic, partition] = PartitionBatches(replica)
+        target = self._partitions[topic, partition] = PartitionBatches(replica, leader_state)
         return target
 
     def write(self) -> None:
@@ -123,12 +125,16 @@ class WriteGroup:
             StorageError: Nothing was appended.
         """
         node, write, prepared = self._node, WriteBatch(), []
+        keys: list[bytes] = []
+        values: list[bytes] = []
         for target in self._partitions.values():
             if target.batches:
                 entries = target.log.build_entries(target.batches)
                 node.disk.admit(target.log.topic, entries.size_bytes)
-                write.put_many(entries.keys, entries.values)
+                keys += entries.keys
+                values += entries.values
                 prepared.append((target, entries))
+        write.put_many(keys, values)
         node.store.tree.write(write)
         for target, entries in prepared:
             target.offsets = entries.offsets

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from functools import partial
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any
 
@@ -13,8 +12,8 @@ from streambus_broker.network.calls import TIME_SLICE_S, Call, DeferredResponse
 from streambus_broker.network.connection import response_frame
 from streambus_broker.network.deadlines import Deadlines
 from streambus_broker.partitions.append import append, needs_add_partition
-from streambus_broker.partitions.node import call_when_committed
 from streambus_broker.partitions.write_group import WriteGroup
+from streambus_broker.requests.delayed_produce import DelayedProduce, uncommitted, unflushed
 from streambus_broker.requests.fast_path import cache_produce, read_trailing_batch
 from streambus_broker.security.principal import user_of
 from streambus_protocol import (
@@ -44,12 +43,10 @@ if TYPE_CHECKING:
     from streambus_broker.partitions.interfaces import AddToTransaction
     from streambus_broker.partitions.leader import LeaderReplication
     from streambus_broker.partitions.node import Node
-    from streambus_broker.partitions.replica import CommitWaiter, Replica
+    from streambus_broker.partitions.replica import Replica
+    from streambus_broker.requests.delayed_produce import Appended, Result
     from streambus_broker.requests.fast_path import ProduceFastPath
     from streambus_protocol import PartitionAnswer
-
-_Result = tuple[int, str | None, int, int, int]
-"""The fields of a `ProducedPartition`."""
 
 _PRODUCE = ApiKey.PRODUCE
 _ACKS = frozenset((ACKS_LEADER, ACKS_ALL, ACKS_NONE))
@@ -59,6 +56,9 @@ _MAGIC_AT, _FLAGS_AT, _PRODUCER_AT = 24, 27, 56  # byte positions in a batch (fl
 _EPOCH_AT = _PRODUCER_AT + 12
 _UNGROUPED_PRODUCERS = 8  # for fewer producers per sync, a `WriteGroup` saves no time
 _GROUPED_REQUEST_BYTES_MAX = 8 * 1024  # a group copies each batch once more
+_GROUPED_BATCHES = range(
+    4, 129
+)  # of one request; fewer save no time, and more would stall the loop
 _GROUP_BYTES_MAX = 512 * 1024
 _GROUPS_PER_SYNC = 3  # writing a group releases its connections' next requests
 _YIELD_BYTES = 256 * 1024  # a request yields to others after appending this many bytes
@@ -79,8 +79,7 @@ class _PendingProduce:
 
     Attributes:
         results: The outcomes of the batches so far.
-        appended: For each appended batch, its index in the request, its replica, the leadership
-            that appended it, and the offset to commit.
+        appended: The batches that were appended.
         deferred: The response, once it is deferred.
         refused: The refusals of transaction coordinators, by the batch's index in the request.
         stalled: The next batch has hit a write stall.
@@ -96,63 +95,8 @@ class _PendingProduce:
     def __init__(self, call: Call, request: ProduceRequest) -> None:
         self.call = call
         self.request = request
-        self.results: list[_Result] = []
-        self.appended: list[tuple[int, Replica, LeaderReplication | None, int]] = []
-
-
-class _DelayedProduce:
-    """A produce request waiting for its batches to be committed; it does not retain the records."""
-
-    __slots__ = ("_deadlines", "_deferred", "_results", "_waiters")
-
-    def __init__(
-        self,
-        deadlines: Deadlines,
-        deferred: DeferredResponse,
-        timeout_ms: int,
-        results: list[_Result],
-    ) -> None:
-        self._deadlines = deadlines
-        self._deferred = deferred
-        self._results = results
-        self._waiters: dict[int, tuple[Replica, CommitWaiter] | None] = {}
-        deadlines.add(self, timeout_ms / 1000)
-
-    def wait_for(self, node: Node, index: int, replica: Replica, end: int) -> None:
-        """Delay the response until a replica has committed the offsets before ``end``."""
-        waiting = call_when_committed(node, replica, end, partial(self._complete_partition, index))
-        self._waiters[index] = replica, waiting
-
-    def wait_for_sync(self, node: Node, index: int) -> None:
-        """Delay the response until this broker's writes so far are on its disk."""
-
-        def synced(error: Exception | None) -> None:
-            if index in self._waiters:  # else the request has timed out
-                self._complete_partition(index, None if error is None else "the sync failed")
-
-        self._waiters[index] = None
-        # Not at once: the callback must not run before the other partitions are registered.
-        node.loop.call_soon(node.durability.when_durable, node.store.tree.last_sequence, synced)
-
-    def _complete_partition(self, index: int, problem: str | None) -> None:
-        """Record one partition's result: committed, or an unknown outcome."""
-        del self._waiters[index]
-        if problem is not None:
-            self._results[index] = (ErrorCode.NOT_LEADER, problem, -1, -1, -1)
-        if not self._waiters:
-            self._deadlines.remove(self)
-            self._deferred.respond(self._results)
-
-    def expire(self) -> None:
-        """Time out the request; its written batches may still be committed."""
-        code = ErrorCode.NOT_ENOUGH_REPLICAS_AFTER_APPEND
-        detail = "the batch was written, but timed out before reaching enough replicas"
-        for index, waiter in self._waiters.items():
-            if waiter is not None:
-                waiter[0].remove_waiter(waiter[1])
-            self._results[index] = (code, detail, -1, -1, -1)
-        self._waiters.clear()
-        self._deferred.respond(self._results)
+        self.results: list[Result] = []
+        self.appended: list[Appended] = []
 
 
 class ProduceApi:
@@ -181,7 +125,7 @@ class ProduceApi:
         node.durability.before_sync = self._append_groups
         self._tasks: set[asyncio.Task[None]] = set()
 
-    def handle(self, call: Call, request: ProduceRequest) -> list[_Result] | None:
+    def handle(self, call: Call, request: ProduceRequest) -> list[Result] | None:
         """Serve one request.
 
         Raises:
@@ -203,6 +147,8 @@ class ProduceApi:
             call.connection.hold_requests()
             self._grouped.append(pending)
             return None
+        if _has_many_small_batches(call, request):
+            self._write_group([pending])
         if not self._append_all(pending):
             call.body = b""  # the request has its own copy of the batches
             pending.deferred = DeferredResponse(call)
@@ -234,6 +180,7 @@ class ProduceApi:
             log = replica.stored.log
             if batch is None or not log.allows_fast_paths:
                 return serve(connection, version, correlation_id, body)
+            leading = replica.leading
             try:
                 offset, end, _, count, size_bytes = append(node, replica, batch, fast_path.acks)
             except (ProtocolError, StorageError, RefusedError):
@@ -243,17 +190,18 @@ class ProduceApi:
                 self.batches += 1
                 self.records += count
                 self.record_bytes += size_bytes
-            if fast_path.acks == ACKS_LEADER or (
-                fast_path.acks == ACKS_ALL and _is_committed(replica, end)
-            ):
+            assert leading is not None
+            if fast_path.acks == ACKS_LEADER:
                 return fast_path.to_response(correlation_id, offset, log.local_start_offset)
             if fast_path.acks == ACKS_ALL:
                 call = Call(connection, _PRODUCE, version, correlation_id, b"", encode_produced)
-                results: list[_Result] = [(0, None, offset, -1, log.local_start_offset)]
-                commit = _DelayedProduce(
-                    self._deadlines, DeferredResponse(call), fast_path.timeout_ms, results
-                )
-                commit.wait_for(node, 0, replica, end)
+                results: list[Result] = [(0, None, offset, -1, log.local_start_offset)]
+                if not (waiting := uncommitted([(0, replica, leading, end)], results)):
+                    return encode_produced(results, call)
+                deferred, timeout_ms = DeferredResponse(call), fast_path.timeout_ms
+                DelayedProduce(
+                    node, self._deadlines, deferred, timeout_ms, results, waiting
+                ).wait_for_commits()
             return None
 
         return quick
@@ -338,6 +286,7 @@ class ProduceApi:
                 if pending.refused and (refused := pending.refused.get(len(results))):
                     raise RefusedError(ErrorCode(refused.error), refused.detail or "")
                 replica = node.replicas[log.partition_id]
+                leading = replica.leading
                 offset, end, time_ms, count, size_bytes = append(node, replica, batch, request.acks)
             except (ProtocolError, StorageError, RefusedError) as error:
                 if isinstance(error, WriteStallError) and self._waits_for_storage(pending):
@@ -349,7 +298,8 @@ class ProduceApi:
                 self.batches += 1
                 self.records += count
                 self.record_bytes += size_bytes
-            pending.appended.append((len(results), replica, replica.leading, end))
+            assert leading is not None
+            pending.appended.append((len(results), replica, leading, end))
             results.append((0, None, offset, time_ms, log.local_start_offset))
         return True
 
@@ -365,7 +315,7 @@ class ProduceApi:
             pending.stall_deadline_s = deadline_s
         return pending.stalled
 
-    def _error_result(self, error: Exception, kafka_replica: Replica | None) -> _Result:
+    def _error_result(self, error: Exception, kafka_replica: Replica | None) -> Result:
         if isinstance(error, StorageError):
             code, detail = self._node.storage.record_failure("append", error)
         else:
@@ -442,6 +392,15 @@ class ProduceApi:
         self._producers.clear()
 
     def _append_group(self, requests: list[_PendingProduce]) -> None:
+        self._write_group(requests)
+        for pending in requests:
+            if pending.results:
+                self._release(pending)
+            else:
+                self._resume(pending)
+
+    def _write_group(self, requests: list[_PendingProduce]) -> None:
+        """Append whole requests with one write. Those that the group leaves out get no results."""
         group = WriteGroup(self._node)
         places = [group.add(each.request.partitions, each.call.validated_logs) for each in requests]
         try:
@@ -451,56 +410,41 @@ class ProduceApi:
         self.record_bytes += group.size_bytes
         for pending, added in zip(requests, places, strict=True):
             for target, index in added or ():
-                replica, offsets = target.replica, target.offsets
-                offset, end = offsets[index], offsets[index + 1]
-                pending.appended.append((len(pending.results), replica, replica.leading, end))
+                offset, end = target.offsets[index], target.offsets[index + 1]
+                pending.appended.append(
+                    (len(pending.results), target.replica, target.leader_state, end)
+                )
                 pending.results.append((0, None, offset, -1, target.log.local_start_offset))
                 self.batches += 1
                 self.records += end - offset
-        for pending, added in zip(requests, places, strict=True):
-            if added is None:
-                self._resume(pending)
-            else:
-                self._release(pending)
 
     # --- acknowledging -------------------------------------------------------------------------
 
-    def _acknowledge(self, pending: _PendingProduce) -> list[_Result] | None:
+    def _acknowledge(self, pending: _PendingProduce) -> list[Result] | None:
         """Return the results now, or defer the response until the batches are committed."""
         acks, results = pending.request.acks, pending.results
         if acks == ACKS_NONE:
             return None
-        commit = None
-        for index, replica, leader_state, end in pending.appended:
-            if (
-                leader_state is None or replica.leading is not leader_state
-            ):  # leadership changed meanwhile
-                detail = (
-                    "the leader changed after the append; the batch may or may not be committed"
-                )
-                results[index] = (ErrorCode.NOT_LEADER, detail, -1, -1, -1)
-            elif (
-                not _is_committed(replica, end)
-                if acks == ACKS_ALL
-                else (count := replica.stored.log.settings.flush_messages) > 0
-                and results[index][2] // count < end // count
-            ):
-                if commit is None:
-                    pending.call.body = b""
-                    deferred = pending.deferred or DeferredResponse(pending.call)
-                    commit = _DelayedProduce(
-                        self._deadlines, deferred, pending.request.timeout_ms, results
-                    )
-                if acks == ACKS_ALL:
-                    commit.wait_for(self._node, index, replica, end)
-                else:
-                    commit.wait_for_sync(self._node, index)
-        return results if commit is None else None
+        waiting = (uncommitted if acks == ACKS_ALL else unflushed)(pending.appended, results)
+        if not waiting:
+            return results
+        pending.call.body = b""
+        deferred = pending.deferred or DeferredResponse(pending.call)
+        delayed = DelayedProduce(
+            self._node, self._deadlines, deferred, pending.request.timeout_ms, results, waiting
+        )
+        if acks == ACKS_ALL:
+            delayed.wait_for_commits()
+        else:
+            delayed.wait_for_sync()
+        return None
 
 
-def _is_committed(replica: Replica, end: int) -> bool:
-    """Whether every in-sync replica has synced the offsets before ``end``."""
-    return replica.leading is not None and replica.leading.high_watermark >= end
+def _has_many_small_batches(call: Call, request: ProduceRequest) -> bool:
+    count = len(request.partitions)
+    return count in _GROUPED_BATCHES and call.size_bytes <= min(
+        _YIELD_BYTES, count * _GROUPED_REQUEST_BYTES_MAX
+    )
 
 
 class InvalidAcksError(ProtocolError):
