@@ -88,7 +88,8 @@ def restart(
                 for command in dict.fromkeys(_command(run, each) for each in members):
                     _run(command)
             elif host is not None:
-                admin.alter_host(host, "restart")
+                with open_admin(brokers, timeout_s) as patient:  # a host can have 100 brokers
+                    patient.alter_host(host, "restart")
             else:
                 for each in members:
                     admin.alter_member(each.node_id, "restart")
