@@ -105,7 +105,7 @@ def replica_counts(admin):
 
 
 def create_topic(admin, brokers):
-    """Create ``t`` on all brokers. One that is late, or fenced for a moment, would get nothing."""
+    """Create ``t`` on all brokers. A late or briefly fenced broker would get no partition."""
 
     def alive():
         return {e.node_id: e.epoch for e in admin.describe_cluster().members if e.state == "alive"}

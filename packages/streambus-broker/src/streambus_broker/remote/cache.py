@@ -219,7 +219,7 @@ class DownloadCache:
 
 
 def _is_retry_due(entry: _Entry, now_s: float) -> bool:
-    """Whether a failure has expired; one that its reader has not seen yet is kept longer."""
+    """Whether a failure has expired. A failure is kept longer until its reader has seen it."""
     if entry.loaded_s is None or not isinstance(entry.value, RemoteReadError):
         return False
     return now_s - entry.loaded_s >= (_IDLE_S if entry.is_awaited else _RETRY_S)
