@@ -64,8 +64,8 @@ class Tracer:
         self._queue, self._log = queue, log
         self._schedstat = os.open("/proc/thread-self/schedstat", os.O_RDONLY)
         self._stat = os.open("/proc/stat", os.O_RDONLY)
-        self._collecting_s = self._in_files_s = 0.0
-        self._places: Counter[str] = Counter()
+        self._collecting_s = self._collection_began_s = self._in_files_s = 0.0
+        self._places: list[str] = []  # a list, because a signal handler extends it at any time
         self._calls: deque[list[Any]] = deque(maxlen=200)  # thread, function, start, end
         self._wait_channels: dict[int, int] = {}
         self._sync_thread = 0
@@ -89,8 +89,12 @@ class Tracer:
             self._in_files_s,
         )
 
-    def _time_collection(self, phase: str, _: object) -> None:
-        self._collecting_s += time.thread_time() * (1 if phase == "stop" else -1)
+    def _time_collection(self, phase: str, info: dict[str, int]) -> None:
+        if phase == "start":
+            self._collection_began_s = time.thread_time()
+        else:
+            self._collecting_s += time.thread_time() - self._collection_began_s
+            self._places.append(f"gc {info['generation']}: {info['collected']} collected")
 
     def _time_calls(self, name: str) -> None:
         function = getattr(os, name)
@@ -114,7 +118,7 @@ class Tracer:
     def _sample(self, _: int, frame: FrameType | None) -> None:
         frames = sys._current_frames() | {threading.get_ident(): frame}
         places = map(_place, frames.values())
-        self._places.update(each for each in places if each not in ("", "ThreadWorker._run"))
+        self._places.extend(each for each in places if each not in ("", "ThreadWorker._run"))
 
     def _tick(self) -> None:
         now = self._read()
@@ -183,7 +187,7 @@ class Tracer:
             "cause": cause,
             "parts": {name: round(s * 1000) for name, s in parts.items() if s > 0.001},
             "beside": self._calls_since(began_s),
-            "places": dict(self._places.most_common(4)),
+            "places": dict(Counter(self._places).most_common(4)),
         }
         print(json.dumps(stall), file=self._log, flush=True)
 
