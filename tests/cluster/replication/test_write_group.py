@@ -217,6 +217,26 @@ def test_an_internal_error_in_a_console_request_does_not_stop_syncs():
     cluster.run(program)
 
 
+def test_a_refused_isr_change_commits_nothing_after_the_leadership_has_ended():
+    cluster = SimulatedCluster(1, brokers=1)
+
+    async def program():
+        node, (client, *_) = await start(cluster)
+        first, last = node.replica("t", 0), node.replica("t", PARTITIONS - 1)
+        former = first.leading
+        for each in (first, last):
+            each.leading.set_pending_isr({1, 2})  # broker 2 has none of the records
+        client.send(request_for_all(0), timeout_ms=200)
+        await asyncio.sleep(0.1)
+        first.stop_leading("broker 2 now leads the partition")
+        former.clear_pending_isr()
+        codes = [each.error for each in await client.results()]
+        timed_out = ErrorCode.NOT_ENOUGH_REPLICAS_AFTER_APPEND
+        assert codes == [ErrorCode.NOT_LEADER, *[0] * (PARTITIONS - 2), timed_out]
+
+    cluster.run(program)
+
+
 @pytest.mark.parametrize("order", [1, -1])
 @pytest.mark.parametrize(
     ("isolated_s", "timeout_ms", "code"),

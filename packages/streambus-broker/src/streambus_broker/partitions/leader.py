@@ -89,6 +89,7 @@ class LeaderReplication:
     """
 
     __slots__ = (
+        "_has_ended",
         "_pending_isr",
         "_prior_watermark_max",
         "added_transactions",
@@ -133,6 +134,7 @@ class LeaderReplication:
         self.follower_compaction = NO_EXTENT  # covers the marks that followers have reported
         self.added_transactions = AddedTransactions()
         self._pending_isr: frozenset[int] | None = None
+        self._has_ended = False
         self.update_replicas(replicas, now_s)
 
     # --- events --------------------------------------------------------------------------------
@@ -154,6 +156,10 @@ class LeaderReplication:
             self.reset_follower(restarted)
         self._pending_isr = None
         return self._advance_high_watermark()
+
+    def end(self) -> None:
+        """Freeze the high watermark, which tells waiting requests what this epoch committed."""
+        self._has_ended = True
 
     def record_append(self, log_end: int) -> None:
         """Record an append to the leader's log."""
@@ -253,7 +259,7 @@ class LeaderReplication:
 
     def _advance_high_watermark(self) -> int:
         in_sync = self.in_sync
-        if len(in_sync) < self.min_in_sync:
+        if len(in_sync) < self.min_in_sync or self._has_ended:
             return self.high_watermark
         maximal_isr = in_sync if self._pending_isr is None else in_sync | self._pending_isr
         lowest = self.durable

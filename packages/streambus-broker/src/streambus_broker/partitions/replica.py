@@ -102,6 +102,8 @@ class Replica:
     def stop_leading(self, reason: str) -> None:
         """Stop leading, and fail every waiting request with ``reason``."""
         self.stored.log.leads = False
+        if self.leading is not None:
+            self.leading.end()
         self.leading = None
         waiting, self.waiting = self.waiting, []
         for _, _, callback in waiting:
