@@ -13,7 +13,9 @@ import sys
 import tempfile
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
+from functools import partial
+from http.client import HTTPConnection
 from importlib import import_module
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
@@ -24,6 +26,7 @@ from bench.security.brokers import write_certificates
 from bench.workloads.clients import SETUP_S_MAX, Job
 from streambus_broker.demo.cluster import local_addresses
 from tests.support.kafka import SERVER_JVM, KafkaBroker
+from tests.support.waiting import wait_until
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -127,7 +130,20 @@ def streambus(shape: Shape, module: tuple[str, ...] = ("streambus_client",)) -> 
             process = stack.enter_context(subprocess.Popen(command, stdout=subprocess.DEVNULL))
             stack.callback(_kill_process_tree, process.pid)
             pids.append(process.pid)
+        for address in http:
+            wait_until(partial(_serves_http, address), "a broker's HTTP port", SETUP_S_MAX)
         yield Cluster(pids, ",".join(kafka), ",".join(native), certificates)
+
+
+def _serves_http(address: str) -> bool:
+    """Whether a broker has loaded its HTTP server, which is the last step of its start."""
+    try:
+        with closing(HTTPConnection(address, timeout=SETUP_S_MAX)) as connection:
+            connection.request("GET", "/health")
+            connection.getresponse()
+    except ConnectionRefusedError:
+        return False
+    return True
 
 
 class Kafka:
