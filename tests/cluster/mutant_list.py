@@ -108,7 +108,7 @@ _DURABILITY = [
     Mutant(
         "end-of-later-append-is-synced",
         "partitions.node",
-        "_complete_sync",
+        "Node._complete_sync",
         "leader_state.record_sync(written.end)",
         "leader_state.record_sync(written.end + 5)",
         "a leader's sync counts for records that it has not appended yet",

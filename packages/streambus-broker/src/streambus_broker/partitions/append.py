@@ -13,7 +13,7 @@ from streambus_broker.controller.links import check_not_mirror
 from streambus_broker.errors import RefusedError
 from streambus_broker.log.rewrite import check_keys
 from streambus_broker.log.transactions import TRANSACTIONAL
-from streambus_broker.partitions.node import after_append, schedule_sync
+from streambus_broker.partitions.node import after_append
 from streambus_protocol import (
     ACKS_ALL,
     KAFKA_MAGIC,
@@ -121,7 +121,7 @@ def append(node: Node, replica: Replica, batch: bytes | memoryview, acks: int) -
 
 def _flush(node: Node, replica: Replica) -> None:
     if replica.leading is not None and not node.closing:
-        schedule_sync(node, replica)
+        node.schedule_sync(replica)
 
 
 def check_settings(node: Node, topic: TopicRecord, batch: bytes) -> None:

@@ -92,6 +92,23 @@ def _has_same_roles(before: TopicRecord, topic: TopicRecord) -> bool:
     return len(minimums) == 1 and (before.partitions, before.copy) == (topic.partitions, topic.copy)
 
 
+class _PendingSync:
+    """The appends that wait for one sync, in all partitions that this broker leads.
+
+    Attributes:
+        sequence: The data tree's last write when the sync was scheduled.
+        number: The `DurabilityQueue.next_sync` that covers them; None if a sync was in progress.
+        written: The leadership that appended to each replica, and the end of its appends.
+    """
+
+    __slots__ = ("number", "sequence", "written")
+
+    def __init__(self, sequence: int) -> None:
+        self.sequence = sequence
+        self.number: int | None = None
+        self.written: dict[Replica, tuple[LeaderReplication, WritePosition]] = {}
+
+
 class Node:
     """A broker's replicas and its lease, with the storage and clocks that they use.
 
@@ -119,7 +136,6 @@ class Node:
         consumer_sessions: The fetch sessions of consumers.
         schema_check: Checks the schema ids of produced records.
         durability: Notifies callers when their writes to the data tree are synced to disk.
-        pending_sync: The latest appends for which a sync is scheduled.
         storage: Whether the data tree accepts writes.
         disk: Refuses records on a nearly full disk, or in a vanished directory.
         stamps: Detects whether the data directory was replaced by an older copy.
@@ -198,7 +214,7 @@ class Node:
         )
         self.schema_check = SchemaCheck(state, self.steady_s)
         self.durability = DurabilityQueue(store.tree, self.loop, server.flush_dirty)
-        self.pending_sync: _PendingSync | None = None
+        self._pending_sync: _PendingSync | None = None
         server.after_read = self.durability.poll
         self.stamps = DirectoryStamps(self)
         self.repaired = RepairedLogs(store.tree)
@@ -539,7 +555,7 @@ class Node:
             # partitions also arrive here, and would cancel a pending ISR request.
             leader_state.update_isr(record.in_sync, record.unproven)
         if replica.stored.durable < replica.stored.log.next_offset:
-            schedule_sync(self, replica)
+            self.schedule_sync(replica)
         publish_high_watermark(self, replica)
 
     def _rewind(self, replica: Replica, topic: TopicRecord) -> bool:
@@ -702,6 +718,45 @@ class Node:
                 count += broker_id == node_id or broker.is_isr_eligible or copies
         return count
 
+    # --- syncing ---------------------------------------------------------------------------------
+
+    def schedule_sync(self, replica: Replica) -> None:
+        """Advance the leader's own durable offset once its writes so far are synced.
+
+        Appends share the latest callback if its sync has not begun, or if no write came after it.
+        """
+        leader_state, durability = replica.leading, self.durability
+        if leader_state is None:
+            return
+        pending = self._pending_sync
+        if pending is None or (
+            (pending.number is None or pending.number != durability.next_sync)
+            and pending.sequence != self.store.tree.last_sequence
+        ):
+            pending = self._pending_sync = _PendingSync(self.store.tree.last_sequence)
+            durability.when_durable(pending.sequence, partial(self._complete_sync, pending))
+            pending.number = durability.next_sync
+        pending.written[replica] = leader_state, replica.stored.write_position()
+
+    def _complete_sync(self, pending: _PendingSync, error: Exception | None) -> None:
+        if self._pending_sync is pending:
+            self._pending_sync = None
+        remaining = iter(pending.written.items())
+        try:
+            for replica, (leader_state, written) in remaining:
+                if error is not None:
+                    assert isinstance(error, StorageError)
+                    _, detail = self.storage.record_failure("sync", error)
+                    if replica.leading is leader_state:
+                        replica.stop_leading(detail)
+                elif replica.leading is leader_state:
+                    replica.stored.mark_durable(written)
+                    leader_state.record_sync(written.end)
+                    publish_high_watermark(self, replica)
+        finally:  # a failing callback must not stop the commits of other partitions
+            for replica, _ in remaining:
+                self.schedule_sync(replica)
+
 
 # --- committing ----------------------------------------------------------------------------------
 
@@ -717,7 +772,7 @@ def after_append(node: Node, replica: Replica) -> None:
     assert leader_state is not None
     leader_state.record_append(log.next_offset)
     if leader_state.followers:
-        schedule_sync(node, replica)
+        node.schedule_sync(replica)
         node.fetch_sessions.on_append(log.partition_id)
     else:
         log.high_watermark = log.next_offset
@@ -730,64 +785,8 @@ def call_when_committed(
     """Call back when everything before ``offset`` is committed: see `Replica.when_committed`."""
     waiting = replica.when_committed(offset, callback)
     if replica.leading is not None and not replica.leading.followers:
-        schedule_sync(node, replica)
+        node.schedule_sync(replica)
     return waiting
-
-
-class _PendingSync:
-    """The appends that wait for one sync, in all partitions that this broker leads.
-
-    Attributes:
-        sequence: The data tree's last write when the sync was scheduled.
-        number: The `DurabilityQueue.next_sync` that covers them; None if a sync was in progress.
-        written: The leadership that appended to each replica, and the end of its appends.
-    """
-
-    __slots__ = ("number", "sequence", "written")
-
-    def __init__(self, sequence: int) -> None:
-        self.sequence = sequence
-        self.number: int | None = None
-        self.written: dict[Replica, tuple[LeaderReplication, WritePosition]] = {}
-
-
-def schedule_sync(node: Node, replica: Replica) -> None:
-    """Advance the leader's own durable offset once its writes so far are synced.
-
-    Appends share the latest callback if its sync has not begun, or if no write came after it.
-    """
-    leader_state, durability = replica.leading, node.durability
-    if leader_state is None:
-        return
-    pending = node.pending_sync
-    if pending is None or (
-        (pending.number is None or pending.number != durability.next_sync)
-        and pending.sequence != node.store.tree.last_sequence
-    ):
-        pending = node.pending_sync = _PendingSync(node.store.tree.last_sequence)
-        durability.when_durable(pending.sequence, partial(_complete_sync, node, pending))
-        pending.number = durability.next_sync
-    pending.written[replica] = leader_state, replica.stored.write_position()
-
-
-def _complete_sync(node: Node, pending: _PendingSync, error: Exception | None) -> None:
-    if node.pending_sync is pending:
-        node.pending_sync = None
-    remaining = iter(pending.written.items())
-    try:
-        for replica, (leader_state, written) in remaining:
-            if error is not None:
-                assert isinstance(error, StorageError)
-                _, detail = node.storage.record_failure("sync", error)
-                if replica.leading is leader_state:
-                    replica.stop_leading(detail)
-            elif replica.leading is leader_state:
-                replica.stored.mark_durable(written)
-                leader_state.record_sync(written.end)
-                publish_high_watermark(node, replica)
-    finally:  # a failing callback must not stop the commits of other partitions
-        for replica, _ in remaining:
-            schedule_sync(node, replica)
 
 
 def publish_high_watermark(node: Node, replica: Replica) -> None:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from streambus_broker.partitions.node import schedule_sync
 from streambus_protocol import ErrorCode
 
 if TYPE_CHECKING:
@@ -87,7 +86,7 @@ class DelayedProduce:
         """
         for _, replica, leader_state, _ in self._waiting:
             if not leader_state.followers:  # else the append has scheduled the sync
-                schedule_sync(self._node, replica)
+                self._node.schedule_sync(replica)
         self._wait_for_last()
 
     def _wait_for_last(self) -> None:

@@ -56,9 +56,7 @@ _MAGIC_AT, _FLAGS_AT, _PRODUCER_AT = 24, 27, 56  # byte positions in a batch (fl
 _EPOCH_AT = _PRODUCER_AT + 12
 _UNGROUPED_PRODUCERS = 8  # for fewer producers per sync, a `WriteGroup` saves no time
 _GROUPED_REQUEST_BYTES_MAX = 8 * 1024  # a group copies each batch once more
-_GROUPED_BATCHES = range(
-    4, 129
-)  # of one request; fewer save no time, and more would stall the loop
+_GROUPED_BATCHES = range(4, 129)  # of one request: fewer save no time, more stall the loop
 _GROUP_BYTES_MAX = 512 * 1024
 _GROUPS_PER_SYNC = 3  # writing a group releases its connections' next requests
 _YIELD_BYTES = 256 * 1024  # a request yields to others after appending this many bytes
