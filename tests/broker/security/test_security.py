@@ -7,6 +7,7 @@ import io
 import json
 import socket
 import ssl
+import time
 import urllib.error
 import urllib.request
 from contextlib import ExitStack
@@ -406,11 +407,13 @@ def test_clients_without_a_handshake_are_evicted_for_others(
     untrusted = ssl.create_default_context(cafile=str(alice.authority))
     with EmbeddedBroker(config) as broker, ExitStack() as held:
         host, _, port = str(broker.http_address).rpartition(":")
-        silent = [
-            held.enter_context(socket.create_connection((host, int(port)), 60))
-            for _ in range(16 + 10)
-        ]
-        for each in silent[:10]:
+        connect = partial(socket.create_connection, (host, int(port)), 60)
+        oldest = [held.enter_context(connect()) for _ in range(10)]
+        # The kernel reports silence in clock ticks, so clients that connect together tie.
+        time.sleep(1)
+        for _ in range(16):
+            held.enter_context(connect())
+        for each in oldest:
             assert each.recv(1) == b"", "the oldest are dropped"
         url = f"https://{broker.http_address}/health/live"
         with urllib.request.urlopen(url, context=untrusted, timeout=60) as answer:
