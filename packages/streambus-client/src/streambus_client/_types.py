@@ -79,7 +79,8 @@ class RecordMetadata(NamedTuple):
         topic: the topic it was sent to.
         partition: the partition that was chosen.
         offset: its offset; -1 with ``acks=0``, which gets no response.
-        timestamp_ms: its timestamp, milliseconds since 1970-01-01 UTC.
+        timestamp_ms: its timestamp, milliseconds since 1970-01-01 UTC. On a topic with
+            ``append_time``, it is the broker's time, except with ``acks=0``.
     """
 
     topic: str

@@ -12,6 +12,7 @@ from streambus_client._aio._pool import AsyncConnectionPool
 from streambus_client._aio._producer_io import AsyncSendingClient
 from streambus_client._arguments import validate_partition, validate_timestamp
 from streambus_client._producer.core import (
+    Acknowledgement,
     SingleRecord,
     new_sequencer,
     send_idempotent,
@@ -85,18 +86,20 @@ class AsyncProducerShell(AsyncSendingClient):
         try:
             if self._options.idempotent:
                 async with self._send_slots:
-                    offset = await self._send_idempotent(record)
+                    offset, append_time_ms = await self._send_idempotent(record)
             else:
-                offset = await self._run(send_one(self._session, record), self._send_pool)
+                operation = send_one(self._session, record)
+                offset, append_time_ms = await self._run(operation, self._send_pool)
         except PartitionNotFoundError:
             now_count = self._session.cluster.partition_count(topic)
             if partition is not None or now_count is None or where.partition < now_count:
                 raise
             # The topic was re-created with fewer partitions: choose among those.
             return await self._send_record(topic, value, key, None, headers, timestamp_ms)
-        return RecordMetadata(topic, where.partition, offset, timestamp_ms)
+        stored_ms = timestamp_ms if append_time_ms < 0 else append_time_ms
+        return RecordMetadata(topic, where.partition, offset, stored_ms)
 
-    async def _send_idempotent(self, record: SingleRecord) -> int:
+    async def _send_idempotent(self, record: SingleRecord) -> Acknowledgement:
         """Send a record idempotently, under a producer id that no other task is using."""
         while not self._sequencers:
             # If this caller is cancelled, the next one gets the sequencer.

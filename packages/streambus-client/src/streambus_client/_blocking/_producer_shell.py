@@ -20,6 +20,7 @@ from streambus_client._clock import monotonic
 from streambus_client._network.metadata import STALE_METADATA_CODES
 from streambus_client._producer.core import (
     RECORD_BYTES_MAX,
+    Acknowledgement,
     new_sequencer,
     produce_error_code,
     send_idempotent,
@@ -108,9 +109,11 @@ class ProducerShell(SendingClient):
             fast_path = fast_paths.find(topic, key, partition)
         try:
             if self._options.idempotent:
-                offset = self._send_idempotent(fast_path, value, key, flat_headers, timestamp_ms)
+                offset, append_time_ms = self._send_idempotent(
+                    fast_path, value, key, flat_headers, timestamp_ms
+                )
             else:
-                offset = self._send_fast_path(
+                offset, append_time_ms = self._send_fast_path(
                     fast_path, value, key, flat_headers, timestamp_ms, None
                 )
         except PartitionNotFoundError:
@@ -119,8 +122,9 @@ class ProducerShell(SendingClient):
                 raise
             # The topic was re-created with fewer partitions: choose among those.
             return self._send_record(topic, value, key, None, headers, timestamp_ms)
+        stored_ms = timestamp_ms if append_time_ms < 0 else append_time_ms
         sent: RecordMetadata = _new_tuple(
-            RecordMetadata, (topic, fast_path.where.partition, offset, timestamp_ms)
+            RecordMetadata, (topic, fast_path.where.partition, offset, stored_ms)
         )
         return sent
 
@@ -131,7 +135,7 @@ class ProducerShell(SendingClient):
         key: bytes | None,
         headers: FlatHeaders | None,
         timestamp_ms: int,
-    ) -> int:
+    ) -> Acknowledgement:
         """Send a record idempotently, under a producer id that no other thread is using."""
         try:
             sequencer = self._sequencers.pop()
@@ -139,13 +143,13 @@ class ProducerShell(SendingClient):
             deadline = self._deadline(self._options.delivery_timeout_s)
             sequencer = self._run(new_sequencer(self._session, deadline))
         try:
-            offset = self._send_fast_path(fast_path, value, key, headers, timestamp_ms, sequencer)
+            result = self._send_fast_path(fast_path, value, key, headers, timestamp_ms, sequencer)
         except BaseException:
             sequencer.bump_epoch(fast_path.where)
             self._release_sequencer(sequencer)
             raise
         self._release_sequencer(sequencer)
-        return offset
+        return result
 
     def _send_fast_path(
         self,
@@ -155,7 +159,7 @@ class ProducerShell(SendingClient):
         headers: FlatHeaders | None,
         timestamp_ms: int,
         sequencer: Sequencer | None,
-    ) -> int:
+    ) -> Acknowledgement:
         """Send on the fast path; take the general path if that does not succeed at once."""
         codec = self._options.codec
         stamp: ProducerStamp | None = None
@@ -179,20 +183,20 @@ class ProducerShell(SendingClient):
                 fast_path.idle.append(connection)
                 raise
             try:
-                offset = self._exchange(fast_path, connection, frame, correlation_id)
+                result = self._exchange(fast_path, connection, frame, correlation_id)
             except BrokerError as error:
                 if sequencer is None or error.code not in SEQUENCE_CODES:
                     raise
                 # This was the first attempt, so the batch is not in the log.
                 sequencer.on_rejected(fast_path.where, error.code)
-                offset = stamp = None
-            if offset is not None:
-                return offset
+                result = stamp = None
+            if result is not None:
+                return result
         return self._send_slow_path(fast_path, value, key, headers, timestamp_ms, sequencer, stamp)
 
     def _exchange(
         self, fast_path: FastPath, connection: BlockingConnection, frame: bytes, correlation_id: int
-    ) -> int | None:
+    ) -> Acknowledgement | None:
         """Send a batch on its fast path; None if it has to be retried on the general path.
 
         Raises:
@@ -204,13 +208,13 @@ class ProducerShell(SendingClient):
             if self._options.acks == 0:
                 connection.send_bytes(frame)
                 pool.release(connection)
-                return -1
+                return -1, -1
             data = connection.exchange(frame, self._fast_paths.first_wait_s)
             if data is not None:
                 offset = fast_path.template.read_offset(data, correlation_id)
                 if offset is not None:
                     pool.release(connection)
-                    return offset
+                    return offset, -1  # the template matches no response with an append time
         except ClientError as error:
             if isinstance(error, ConnectionLostError | RequestTimedOutError):
                 pool.record_failure(fast_path.address, error)
@@ -227,8 +231,8 @@ class ProducerShell(SendingClient):
         code, detail = produce_error_code(response.message)
         if not code:
             time.sleep(response.message.throttle_ms / 1000)  # over the user's quota
-            found: int = response.message.partitions[0].base_offset
-            return found
+            produced = response.message.partitions[0]
+            return produced.base_offset, produced.append_time_ms
         self._handle_send_error(error_for(code, str(fast_path.where), detail or ""), fast_path)
         return None
 
@@ -251,7 +255,7 @@ class ProducerShell(SendingClient):
         timestamp_ms: int,
         sequencer: Sequencer | None,
         stamp: ProducerStamp | None,
-    ) -> int:
+    ) -> Acknowledgement:
         """Send a record on the slow path, which handles retries and ordering.
 
         If the partition has pending submitted records, this record is sent after them.
@@ -278,7 +282,8 @@ class ProducerShell(SendingClient):
                 timestamp_ms,
                 has_trace_context=True,
             )
-            return future.result().offset
+            sent = future.result()
+            return sent.offset, sent.timestamp_ms
         self._check_open()
         record = self._single_record(where, value, key, headers, timestamp_ms, fast_path.topic_id)
         if sequencer is None:

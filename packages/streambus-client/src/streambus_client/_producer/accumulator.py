@@ -204,10 +204,12 @@ class Accumulator:
         batch.attempts += 1
         return batch
 
-    def acknowledge(self, batch: PendingBatch, base_offset: int) -> list[Callable[[], None]]:
+    def acknowledge(
+        self, batch: PendingBatch, base_offset: int, append_time_ms: int = -1
+    ) -> list[Callable[[], None]]:
         """Complete an acknowledged batch. Returns callbacks to call without the lock."""
         self._remove(batch)
-        return batch.outcome.resolve(base_offset)
+        return batch.outcome.resolve(base_offset, append_time_ms)
 
     def fail(self, batch: PendingBatch, error: Exception) -> list[Callable[[], None]]:
         """Fail an in-flight batch permanently. Returns callbacks."""

@@ -531,18 +531,18 @@ class SingleRecord(NamedTuple):
     topic_id: bytes
 
 
-def send_one(session: Session, record: SingleRecord) -> Operation[int]:
-    """Send a record to its leader, retrying until the deadline.
+Acknowledgement = tuple[int, int]
+"""A record's offset and append time in ms; each is -1 if no broker has reported it."""
 
-    Returns:
-        Its offset; -1 with ``acks=0``.
-    """
+
+def send_one(session: Session, record: SingleRecord) -> Operation[Acknowledgement]:
+    """Send a record to its leader, retrying until the deadline."""
     return (yield from _send_batch(session, record, NO_PRODUCER, None))
 
 
 def send_idempotent(
     session: Session, record: SingleRecord, sequencer: Sequencer, stamp: ProducerStamp | None
-) -> Operation[int]:
+) -> Operation[Acknowledgement]:
     """Send a record idempotently to its leader, retrying until the deadline.
 
     Args:
@@ -554,8 +554,7 @@ def send_idempotent(
             outcome; None for a first attempt.
 
     Returns:
-        The record's offset; -1 if the record was written but the brokers do not remember its
-        offset.
+        The offset is -1 if the record was written but the brokers do not remember where.
     """
     uncertain = stamp is not None
 
@@ -578,7 +577,7 @@ def send_idempotent(
                     uncertain = False  # any earlier write went to a topic that is now deleted
                 verdict = classify(error.code, uncertain=uncertain)
                 if verdict is SequenceOutcome.WRITTEN:
-                    return -1
+                    return -1, -1
                 if verdict is SequenceOutcome.UNKNOWN:
                     raise
                 sequencer.on_rejected(record.where, error.code)
@@ -591,7 +590,7 @@ def _send_batch(
     record: SingleRecord,
     stamp: ProducerStamp,
     on_failure: Callable[[], None] | None,
-) -> Operation[int]:
+) -> Operation[Acknowledgement]:
     where, acks = record.where, record.acks
     batch = ProducePartition(where.topic, where.partition, record.encode(stamp))
     response: ProduceResponse | None = yield from request_leader(
@@ -606,10 +605,10 @@ def _send_batch(
         on_failure=on_failure,
     )
     if response is None:
-        return -1
+        return -1, -1
     if response.throttle_ms:  # over the user's quota: the broker says how long to wait
         yield Pause(response.throttle_ms / 1000)
-    return response.partitions[0].base_offset
+    return response.partitions[0].base_offset, response.partitions[0].append_time_ms
 
 
 def new_sequencer(

@@ -43,6 +43,7 @@ class Outcome:
         done: whether the batch has completed.
         base_offset: the offset of the first record; -1 before completion, with ``acks=0``, or if
             the batch was split.
+        append_time_ms: the timestamp that the broker gave to the records; -1 if it kept theirs.
         partition: the new partition of rerouted records; None if there are none.
         error: the error of the batch, or of its first failed part; None otherwise.
         observed: whether the result was retrieved from a future; an unobserved failure is raised by
@@ -59,6 +60,7 @@ class Outcome:
         "_parents",
         "_part_starts",
         "_parts",
+        "append_time_ms",
         "base_offset",
         "batch",
         "done",
@@ -73,7 +75,7 @@ class Outcome:
         self.observed = False
         self.batch: Any = None
         self.on_failure: Callable[[Any], None] | None = None
-        self.base_offset = -1
+        self.base_offset = self.append_time_ms = -1
         self.partition: int | None = None
         self.error: Exception | None = None
         self._callbacks: list[Callable[[], None]] | None = None
@@ -94,8 +96,9 @@ class Outcome:
         self._callbacks.append(callback)
         return []
 
-    def resolve(self, base_offset: int) -> list[Callable[[], None]]:
+    def resolve(self, base_offset: int, append_time_ms: int = -1) -> list[Callable[[], None]]:
         """Complete successfully. Returns callbacks to call without the lock."""
+        self.append_time_ms = append_time_ms
         return self._complete(base_offset, None)
 
     def fail(self, error: Exception) -> list[Callable[[], None]]:
@@ -139,20 +142,20 @@ class Outcome:
             index += taken
             number += 1
 
-    def position_of(self, index: int, partition: int) -> tuple[int, int]:
-        """The partition and offset of a record, after completion.
+    def position_of(self, index: int, partition: int) -> tuple[int, int, int]:
+        """The partition, offset and append time of a record, after completion.
 
         Args:
             index: the record's index in the batch.
             partition: the partition that the record was submitted to.
 
         Returns:
-            The offset is -1 if it is unknown.
+            The offset and the append time are -1 if they are unknown.
         """
         part, start = self, index
         if self._parts:
             [(part, start, _)] = self.spans(index)
-        return part._partition(partition), part._offset(start)
+        return part._partition(partition), part._offset(start), part.append_time_ms
 
     def error_of(self, index: int, count: int = 1) -> Exception | None:
         """The error of the first failed record in a run, once the batch has completed."""
@@ -238,5 +241,6 @@ class Submitted:
     def _metadata(self) -> RecordMetadata:
         """The record's metadata, after successful completion."""
         outcome, where, timestamp_ms, _ = self._origin
-        partition, offset = outcome.position_of(self._index, where.partition)
-        return RecordMetadata(where.topic, partition, offset, timestamp_ms)
+        partition, offset, append_time_ms = outcome.position_of(self._index, where.partition)
+        stored_ms = timestamp_ms if append_time_ms < 0 else append_time_ms
+        return RecordMetadata(where.topic, partition, offset, stored_ms)

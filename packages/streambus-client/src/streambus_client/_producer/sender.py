@@ -428,7 +428,9 @@ class Sender:
             if not result.error:
                 if self._backoffs and self._backoffs.pop(batch.where, None) is not None:
                     self._session.waits.finish(str(batch.where))
-                callbacks += self._accumulator.acknowledge(batch, result.base_offset)
+                callbacks += self._accumulator.acknowledge(
+                    batch, result.base_offset, result.append_time_ms
+                )
                 continue
             self.wakeups.wake_all()
             self._accumulator.recall_successors(batch)
