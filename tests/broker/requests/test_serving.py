@@ -24,6 +24,7 @@ from streambus_protocol import (
     OffsetQuery,
     ProducePartition,
     ProduceRequest,
+    ProducerStamp,
     TopicAlteration,
     decode_columns,
     encode_batch,
@@ -218,6 +219,18 @@ def test_settings_rewrite_batches(client: RawClient) -> None:
     [(header, batch)] = list(iterate_batches(client.fetch("t", 0).batches))
     assert header.length < 1000
     assert list(decode_columns(batch).timestamps_ms) == [result.append_time_ms] * 100
+
+
+def test_a_duplicate_gets_the_append_time_of_its_first_attempt(client):
+    client.create_topic("t", 1, message_timestamp_type="append_time")
+    stamps = [ProducerStamp(7, 0, sequence) for sequence in (0, 2)]
+    batches = [encode_batch([b"a", b"b"], base_timestamp_ms=1, producer=each) for each in stamps]
+    first = []
+    for batch in batches:
+        first.append(client.produce_batch("t", batch))
+        time.sleep(0.01)
+    assert 1 < first[0].append_time_ms < first[1].append_time_ms
+    assert [client.produce_batch("t", batch) for batch in batches] == first
 
 
 def test_leader_epochs_are_checked_and_rise_with_a_restart(tmp_path: Path) -> None:

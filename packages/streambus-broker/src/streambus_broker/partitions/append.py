@@ -7,6 +7,7 @@ batches: see `ReplicaLog.append_as_follower`.
 from __future__ import annotations
 
 import math
+from contextlib import suppress
 from typing import TYPE_CHECKING, NoReturn
 
 from streambus_broker.controller.links import check_not_mirror
@@ -18,12 +19,15 @@ from streambus_protocol import (
     ACKS_ALL,
     KAFKA_MAGIC,
     NO_PRODUCER_ID,
+    BatchFlags,
     ErrorCode,
     NamedTuple,
+    ProtocolError,
     check_produced_batch,
     read_batch_header,
 )
 from streambus_protocol.errors import BatchTooLargeError
+from streambus_storage import StorageError
 
 if TYPE_CHECKING:
     from streambus_broker.config.topics import TopicSettings
@@ -97,7 +101,8 @@ def append(node: Node, replica: Replica, batch: bytes | memoryview, acks: int) -
     if header.producer_id != NO_PRODUCER_ID:
         duplicate = stored.producers.check(header)
         if duplicate is not None:
-            return AppendResult(duplicate.base_offset, duplicate.last_offset + 1, -1, 0, 0)
+            offset, end = duplicate.base_offset, duplicate.last_offset + 1
+            return AppendResult(offset, end, _stored_append_time_ms(node, log, offset, end), 0, 0)
     node.disk.admit(log.topic, header.length)
     if acks == ACKS_ALL and leader_state.followers:
         check_min_isr(node, replica, leader_state)
@@ -117,6 +122,16 @@ def append(node: Node, replica: Replica, batch: bytes | memoryview, acks: int) -
     done = base_offset, log.next_offset, append_time_ms, header.record_count, header.length
     result: AppendResult = _new_tuple(AppendResult, done)
     return result
+
+
+def _stored_append_time_ms(node: Node, log: PartitionLog, offset: int, end: int) -> int:
+    """The append time of the batch at an offset; -1 if it has none, or is not readable locally."""
+    if log.settings.message_timestamp_type == "append_time" and offset >= log.local_start_offset:
+        with suppress(StorageError, ProtocolError):  # an error would say that it was not appended
+            header = read_batch_header(node.store.read(log, offset, 1, stop_offset=end))
+            if header.base_offset == offset and header.flags & BatchFlags.LOG_APPEND_TIME:
+                return header.max_timestamp_ms
+    return -1
 
 
 def _flush(node: Node, replica: Replica) -> None:
