@@ -8,6 +8,7 @@ from streambus_broker import EmbeddedBroker
 from streambus_client import Admin, Producer
 from streambus_protocol.kafka import KafkaErrorCode as Code
 from tests.broker.kafka import test_kafka_topic_settings as kafka
+from tests.broker.raw import RawClient
 from tests.remote.support import REAL_TIME_SETTINGS
 from tests.support.kafka_client import KafkaClient
 from tests.support.waiting import wait_until
@@ -68,6 +69,14 @@ def test_native_and_kafka_clients_see_each_others_changes(clients):
     for settings, expected in ((TIERED, (1000, -1)), ({}, (-1, -1))):
         assert kafka.replace(client, "both", settings).error_code == 0
         assert limits(admin, "both") == expected
+
+
+def test_produce_responses_count_remote_records_in_the_log_start(broker, clients):
+    kafka.create(clients[1], "started", TIERED | {"retention.ms": "-1"})
+    with RawClient(broker.address) as raw:
+        wait_until(lambda: not raw.produce("started", b"v").error)
+        wait_until(lambda: broker.broker.node.logs["started", 0].local_start_offset)
+        assert [raw.produce("started", b"v").log_start_offset for _ in range(3)] == [0] * 3
 
 
 def test_a_topic_takes_the_brokers_default_when_it_is_enabled(clients):

@@ -84,6 +84,7 @@ from streambus_protocol import (
     SetReplicationFactorRequest,
     TierRequest,
     TopicAlteration,
+    encode_batch,
 )
 from streambus_protocol.kafka import KafkaErrorCode, encode_record_batch
 from streambus_protocol.kafka.messages.create_topics import CreatableTopic
@@ -347,6 +348,38 @@ def test_revocation_applies_to_fast_paths_immediately(secured: Secured) -> None:
         assert client.receive().partitions[0].batches == b""  # it waits no longer
         batch = ProduceRequest(1, 100, (ProducePartition("t", 0, b""),))
         assert client.call(batch).error == ErrorCode.NOT_ALLOWED
+
+
+@pytest.mark.parametrize("acks", [-1, 0, 1])
+@pytest.mark.parametrize("names", [("t2", "t"), ("t", "t", "nowhere", "t2", "t", "t2")])
+def test_forbidden_topics_fail_only_their_own_batches(secured, acks, names):
+    secured.grant("write t", "read t2")
+    batch = encode_batch([b"v"], base_timestamp_ms=1_000)
+    request = ProduceRequest(acks, 30_000, tuple(ProducePartition(n, 0, batch) for n in names))
+    with (
+        Consumer(secured.address, ["t", "t2"], security=secured.root) as consumer,
+        RawClient(secured.address, tls=secured.bob.context()) as client,
+    ):
+        expected = consumer.latest()
+        if acks:
+            for name, result in zip(names, client.call(request).partitions, strict=True):
+                assert result.error == (0 if name == "t" else ErrorCode.NOT_ALLOWED)
+                assert name == "t" or f"may not write topic {name}:" in result.detail
+        else:
+            client.send(request)
+        client.produce("t", b"last", acks=-1)
+        expected["t", 0] += names.count("t") + 1
+        assert consumer.latest() == expected
+
+
+def test_a_producer_delivers_allowed_records_beside_forbidden_ones(secured):
+    secured.grant("write t", "read t2")
+    with Producer(secured.address, security=secured.bob, linger_ms=50) as producer:
+        for _ in range(3):
+            forbidden, allowed = producer.submit("t2", b"v"), producer.submit("t", b"v")
+            assert allowed.result().offset >= 0
+            with pytest.raises(NotAllowedError, match="may not write topic t2"):
+                forbidden.result()
 
 
 def test_lists_are_filtered_by_permission(secured: Secured) -> None:

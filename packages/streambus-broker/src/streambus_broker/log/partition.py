@@ -151,6 +151,8 @@ class PartitionLog:
     @property
     def stored_start_offset(self) -> int:
         """First offset in either tier, including the deleted records of the first local batch."""
+        if self.remote is None:
+            return self.local_start_offset
         return min(self.earliest_offset, self.local_start_offset)
 
     @property

@@ -103,6 +103,8 @@ class ApiHandler(NamedTuple):
             finer-grained than ``operation``.
         also_needs: Lists a native request's further permissions. A handler cannot check them for a
             request that the console forwards, because its caller is then a broker.
+        handle_part: Serves a request with both allowed and forbidden topics, given the errors of
+            the forbidden ones. Without it, such a request fails as a whole.
     """
 
     callers: Callers
@@ -117,6 +119,7 @@ class ApiHandler(NamedTuple):
     is_urgent: bool = True
     narrow: Callable[[Any], Operation] | None = None
     also_needs: Callable[[Any], Iterable[tuple[Operation, Resource]]] | None = None
+    handle_part: Callable[[Call, Any, Mapping[str, RefusedError]], Any] | None = None
 
 
 def _audit_outcome(response: Any) -> str:
@@ -238,9 +241,12 @@ class Pipeline:
         """
         row, server = self._by_api[call.api], self._server
         if self._authorizer is not None:
-            self._check_request_access(
-                self._authorizer, row, call, message if named is None else named
-            )
+            try:
+                self._check_request_access(
+                    self._authorizer, row, call, message if named is None else named
+                )
+            except RefusedError as error:
+                row = self._for_allowed_part(self._authorizer, row, call, message, error)
         if self.meters is not None:
             message = self._charge_request(self.meters, row, call, message)
         if (
@@ -397,6 +403,26 @@ class Pipeline:
         except RefusedError as error:
             return error
         return None
+
+    def _for_allowed_part(
+        self, rules: Authorizer, row: ApiHandler, call: Call, message: Any, first: RefusedError
+    ) -> ApiHandler:
+        """Return a row that serves only the allowed topics; ``first`` is already audited.
+
+        Raises:
+            RefusedError: The request as a whole is refused.
+        """
+        handle_part = row.handle_part
+        if handle_part is None or first.code != ErrorCode.NOT_ALLOWED:
+            raise first
+        connection, topics = call.connection, dict.fromkeys(row.resources(message))
+        refused = [each for each in topics if not rules.is_visible(connection, each, row.operation)]
+        if not 0 < len(refused) < len(topics):
+            raise first
+        errors = {refused[0].name: first}
+        for each in refused[1:]:
+            errors[each.name] = self.authorise_one(connection, row.api, None, each) or first
+        return row._replace(handle=lambda call, message: handle_part(call, message, errors))
 
     def _check_request_access(
         self, rules: Authorizer, row: ApiHandler, call: Call, message: Any

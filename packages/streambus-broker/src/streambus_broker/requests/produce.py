@@ -27,6 +27,7 @@ from streambus_protocol import (
     Enlistment,
     ErrorCode,
     NamedTuple,
+    PartitionAnswer,
     ProduceRequest,
     ProduceResponse,
     ProtocolError,
@@ -46,7 +47,6 @@ if TYPE_CHECKING:
     from streambus_broker.partitions.replica import Replica
     from streambus_broker.requests.delayed_produce import Appended, Result
     from streambus_broker.requests.fast_path import ProduceFastPath
-    from streambus_protocol import PartitionAnswer
 
 _PRODUCE = ApiKey.PRODUCE
 _ACKS = frozenset((ACKS_LEADER, ACKS_ALL, ACKS_NONE))
@@ -79,7 +79,7 @@ class _PendingProduce:
         results: The outcomes of the batches so far.
         appended: The batches that were appended.
         deferred: The response, once it is deferred.
-        refused: The refusals of transaction coordinators, by the batch's index in the request.
+        refused: The refusals of the authorizer and of transaction coordinators, by batch index.
         stalled: The next batch has hit a write stall.
         stall_deadline_s: When the request stops waiting for storage; None until its first stall.
             After a stall, the request is abandoned when its connection closes.
@@ -95,6 +95,15 @@ class _PendingProduce:
         self.request = request
         self.results: list[Result] = []
         self.appended: list[Appended] = []
+
+    def refuse_topics(self, errors: Mapping[str, RefusedError]) -> None:
+        """Refuse the batches of some topics, and empty them, so that no path can append them."""
+        batches, refused = list(self.request.partitions), {}
+        for index, batch in enumerate(batches):
+            if (error := errors.get(batch.topic)) is not None:
+                refused[index] = PartitionAnswer(error.code, error.detail)
+                batches[index] = batch._replace(batch=b"")
+        self.request, self.refused = self.request._replace(partitions=tuple(batches)), refused
 
 
 class ProduceApi:
@@ -123,8 +132,13 @@ class ProduceApi:
         node.durability.before_sync = self._append_groups
         self._tasks: set[asyncio.Task[None]] = set()
 
-    def handle(self, call: Call, request: ProduceRequest) -> list[Result] | None:
-        """Serve one request.
+    def handle(
+        self,
+        call: Call,
+        request: ProduceRequest,
+        forbidden: Mapping[str, RefusedError] | None = None,
+    ) -> list[Result] | None:
+        """Serve one request; the batches of ``forbidden`` topics get their topic's error.
 
         Raises:
             InvalidAcksError: ``acks`` is not 0, 1 or -1.
@@ -132,7 +146,9 @@ class ProduceApi:
         if request.acks not in _ACKS:
             raise InvalidAcksError(request.acks)
         pending = _PendingProduce(call, request)
-        to_add = self._partitions_to_add(request)
+        if forbidden:
+            pending.refuse_topics(forbidden)
+        to_add = self._partitions_to_add(pending.request)
         if to_add:
             pending.deferred = DeferredResponse(call)
             call.connection.hold_requests()
@@ -190,10 +206,10 @@ class ProduceApi:
                 self.record_bytes += size_bytes
             assert leading is not None
             if fast_path.acks == ACKS_LEADER:
-                return fast_path.to_response(correlation_id, offset, log.local_start_offset)
+                return fast_path.to_response(correlation_id, offset, log.stored_start_offset)
             if fast_path.acks == ACKS_ALL:
                 call = Call(connection, _PRODUCE, version, correlation_id, b"", encode_produced)
-                results: list[Result] = [(0, None, offset, -1, log.local_start_offset)]
+                results: list[Result] = [(0, None, offset, -1, log.stored_start_offset)]
                 if not (waiting := uncommitted([(0, replica, leading, end)], results)):
                     return encode_produced(results, call)
                 deferred, timeout_ms = DeferredResponse(call), fast_path.timeout_ms
@@ -242,8 +258,7 @@ class ProduceApi:
                 )
             )  # fmt: skip
         responses = await self._add_to_transaction(requested)
-        refused: dict[int, PartitionAnswer] = {}
-        pending.refused = refused
+        pending.refused = refused = dict(pending.refused)
         for one, number, response in zip(to_add, numbers, responses, strict=True):
             if one.replica.marker_linger is not None:
                 one.replica.marker_linger.write()
@@ -274,6 +289,8 @@ class ProduceApi:
             turn_bytes += len(batch)
             log = node.logs.get((topic, partition))
             try:
+                if pending.refused and (refused := pending.refused.get(len(results))):
+                    raise RefusedError(ErrorCode(refused.error), refused.detail or "")
                 if log is None:
                     raise RefusedError(*node.partition_error(topic, partition))
                 if validated and validated[len(results)] is not log:
@@ -281,8 +298,6 @@ class ProduceApi:
                     raise RefusedError(ErrorCode.NOT_LEADER, detail)
                 if topic == COORDINATION_TOPIC:
                     check_not_internal(topic)
-                if pending.refused and (refused := pending.refused.get(len(results))):
-                    raise RefusedError(ErrorCode(refused.error), refused.detail or "")
                 replica = node.replicas[log.partition_id]
                 leading = replica.leading
                 offset, end, time_ms, count, size_bytes = append(node, replica, batch, request.acks)
@@ -298,7 +313,7 @@ class ProduceApi:
                 self.record_bytes += size_bytes
             assert leading is not None
             pending.appended.append((len(results), replica, leading, end))
-            results.append((0, None, offset, time_ms, log.local_start_offset))
+            results.append((0, None, offset, time_ms, log.stored_start_offset))
         return True
 
     def _waits_for_storage(self, pending: _PendingProduce) -> bool:
@@ -412,7 +427,7 @@ class ProduceApi:
                 pending.appended.append(
                     (len(pending.results), target.replica, target.leader_state, end)
                 )
-                pending.results.append((0, None, offset, -1, target.log.local_start_offset))
+                pending.results.append((0, None, offset, -1, target.log.stored_start_offset))
                 self.batches += 1
                 self.records += end - offset
 

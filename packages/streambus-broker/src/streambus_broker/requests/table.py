@@ -104,6 +104,7 @@ def record_rows(node: Node, quorum: MetadataQuorum, handlers: Handlers) -> Itera
             ApiKey.PRODUCE, produce.handle, _WRITE, access.partitions, _UNAUDITED,
             encode=encode_produced,
             fast_path=produce.fast_path,
+            handle_part=produce.handle,
         ),
         _client(
             ApiKey.FETCH, fetch.handle, _READ, access.partitions, _UNAUDITED,
