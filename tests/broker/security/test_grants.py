@@ -372,6 +372,13 @@ def test_forbidden_topics_fail_only_their_own_batches(secured, acks, names):
         assert consumer.latest() == expected
 
 
+def test_a_forbidden_request_with_acks_0_gets_no_response(secured):
+    secured.grant("write t", "read t2")
+    with RawClient(secured.address, tls=secured.bob.context()) as client:
+        client.produce("t2", b"v", acks=0)
+        assert client.produce("t", b"v").error == 0
+
+
 def test_a_producer_delivers_allowed_records_beside_forbidden_ones(secured):
     secured.grant("write t", "read t2")
     with Producer(secured.address, security=secured.bob, linger_ms=50) as producer:

@@ -417,7 +417,10 @@ class Pipeline:
             raise first
         connection, topics = call.connection, dict.fromkeys(row.resources(message))
         refused = [each for each in topics if not rules.is_visible(connection, each, row.operation)]
-        if not 0 < len(refused) < len(topics):
+        # A client with acks=0 reads no error. Closing its socket would then reset the connection,
+        # and discard its last allowed requests.
+        has_response = row.api is not ApiKey.PRODUCE or message.acks != ACKS_NONE
+        if not refused or (has_response and len(refused) == len(topics)):
             raise first
         errors = {refused[0].name: first}
         for each in refused[1:]:
