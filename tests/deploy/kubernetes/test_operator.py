@@ -165,7 +165,7 @@ def test_the_images_health_check_passes_with_tls(site: Site) -> None:
 
 @pytest.fixture(scope="module")
 def pod_services(site: Site) -> None:
-    """The guide's Service ``kafka-ORDINAL`` for each pod."""
+    """The guide's Service ``bus-ORDINAL`` for each pod."""
     guide = (ROOT / "docs/operations/kubernetes.md").read_text(encoding="utf-8")
     (block,) = (each for each in guide.split("```") if "type: LoadBalancer" in each)
     service = block.removeprefix("yaml\n").replace("streambus-0", "bus-0")
@@ -175,14 +175,18 @@ def pod_services(site: Site) -> None:
 
 @pytest.mark.usefixtures("pod_services")
 @pytest.mark.parametrize(
-    ("advertise", "host"),
-    [("kafka-{ordinal}:9094", "kafka-{}"), (None, "bus-{}.bus-brokers.default.svc")],
-    ids=["advertised", "pod DNS"],
+    ("advertise", "host", "port"),
+    [
+        ({"externalAdvertise": "bus-{ordinal}:9095"}, "bus-{}", 9095),
+        ({"kafkaAdvertise": "bus-{ordinal}:9094"}, "bus-{}", 9094),
+        ({}, "bus-{}.bus-brokers.default.svc", 9094),
+    ],
+    ids=["external", "advertised", "pod DNS"],
 )
 def test_a_kafka_client_reaches_each_pod_with_a_users_secret(
-    site: Site, admin: Admin, advertise: str | None, host: str
+    site: Site, admin: Admin, advertise: dict[str, str], host: str, port: int
 ) -> None:
-    site.change(kafka=True, kafkaAdvertise=advertise)
+    site.change(kafka=True, **{"kafkaAdvertise": None, "externalAdvertise": None} | advertise)
     site.reaches("Ready")
     admin.create_topic("spread", partitions=3, replication_factor=1)
     admin.reassign({TopicPartition("spread", index): [index + 1] for index in range(3)})
@@ -192,7 +196,7 @@ def test_a_kafka_client_reaches_each_pod_with_a_users_secret(
     )
     secret = files_of(site.plane.call("GET", f"{CORE}/secrets/owner-streambus"))
     config = {
-        "bootstrap.servers": "bus:9094",
+        "bootstrap.servers": "bus:9094" if port == 9094 else f"bus-0:{port}",
         "security.protocol": "SASL_SSL",
         "ssl.ca.pem": secret["ca.crt"].decode(),
         "sasl.mechanism": "SCRAM-SHA-512",
@@ -205,9 +209,9 @@ def test_a_kafka_client_reaches_each_pod_with_a_users_secret(
         assert producer.flush(WAIT_S_MAX) == 0
         brokers = producer.list_topics(timeout=WAIT_S_MAX).brokers
     assert {node_id: (each.host, each.port) for node_id, each in brokers.items()} == {
-        ordinal + 1: (host.format(ordinal), 9094) for ordinal in range(3)
+        ordinal + 1: (host.format(ordinal), port) for ordinal in range(3)
     }
-    group = {"group.id": host.format(0), "auto.offset.reset": "earliest"}
+    group = {"group.id": f"{host.format(0)}-{port}", "auto.offset.reset": "earliest"}
     with confluent_kafka.Consumer(config | group) as consumer:
         consumer.subscribe(["spread"])
         assert {each.value() for each in consumer.consume(3, WAIT_S_MAX)} == {b"0", b"1", b"2"}
