@@ -22,6 +22,7 @@ import contextlib
 import contextvars
 import heapq
 import logging
+import sys
 from asyncio import base_events
 from functools import partial
 from typing import TYPE_CHECKING, Any, Protocol
@@ -206,14 +207,17 @@ def _close_coroutines(process: SimulatedProcess, tasks: list[asyncio.Task[Any]])
 def close_coroutine(task: asyncio.Task[Any]) -> None:
     """Close a task's coroutine, ignoring any awaits, errors and log output of its clean-up."""
     coroutine: Any = task.get_coro()
-    disabled = logging.root.manager.disable
+    disabled, unraisable_hook = logging.root.manager.disable, sys.unraisablehook
     logging.disable()
+    # A nested coroutine that awaits in its clean-up is dropped, and its finalizer reports an error.
+    sys.unraisablehook = lambda _: None
     try:
         for _ in range(_CLOSE_TRIES_MAX):
             with contextlib.suppress(BaseException):
                 coroutine.close()
                 return
     finally:
+        sys.unraisablehook = unraisable_hook
         logging.disable(disabled)
 
 
