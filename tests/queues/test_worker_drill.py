@@ -77,6 +77,7 @@ def test_only_the_jobs_that_can_never_finish_become_dead_letters(tmp_path):
         feed(site, 14_000, JOBS - 14_000)
         (tmp_path / "outage").touch()
         time.sleep(60)
+        wait_until(lambda: len(set(journal(site, "refused"))) > 1_000, "refusals", 600, pause_s=1)
         (tmp_path / "outage").unlink()
 
         wait_until(lambda: not site.admin.describe_queue("work").unfinished, "end", 2400, pause_s=5)
@@ -90,4 +91,3 @@ def test_only_the_jobs_that_can_never_finish_become_dead_letters(tmp_path):
     assert set(finished) == set(range(JOBS)) - set(HOPELESS)
     assert (queue.accepted, queue.given_up, queue.expired) == (JOBS - len(HOPELESS), 0, 0)
     assert journal(site, "overlaps") == []
-    assert len(refused) > 1_000
