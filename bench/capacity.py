@@ -159,7 +159,8 @@ def render_calibration(rows: list[dict[str, Any]]) -> str:
         lines.append(f"| {stage}, `{client}` | {' | '.join(map(format_number, costs))} |")
     lines += "", "| Check | Predicted cores | Measured cores | Error |", "|---|---:|---:|---:|"
     lines += (
-        f"| {row['what']} | {row['figure']:.2f} | {row['baseline']:.2f} | {row['ratio'] - 1:+z.0%} |"
+        f"| {row['what']} | {row['figure']:.2f} | {row['baseline']:.2f}"
+        f" | {row['ratio'] - 1:+z.0%} |"
         for row in rows
         if row["baseline"]
     )
