@@ -12,7 +12,8 @@ from typing import TYPE_CHECKING, Any
 import anyio
 import pytest
 
-from streambus_client import Admin, AsyncConsumer, Producer
+from streambus_client import Admin, AsyncAdmin, AsyncConsumer, Producer
+from streambus_client._network.metadata import SMALL_CLUSTER_AGE_S_MAX
 from tests.client.both import ClientFactory, maybe_await, run_on
 from tests.client.producer.test_idempotence import SwallowingProxy, proxied, values_of
 
@@ -76,6 +77,20 @@ def test_consumers_and_admins_recover_on_new_connection(
                 proxy.age += 1
 
     run_on(shell, scenario)
+
+
+def test_broker_discovery_does_not_keep_a_dead_connection_open(proxied):
+    proxy, address = proxied
+
+    async def scenario():
+        async with AsyncAdmin(address) as admin:
+            await admin.list_topics()
+            proxy.age += 1
+            await anyio.sleep(2 * SMALL_CLUSTER_AGE_S_MAX + 1)  # its request is now in flight
+            with anyio.fail_after(ATTEMPT_S_MAX):
+                await admin.list_topics()
+
+    anyio.run(scenario)
 
 
 def test_repeatedly_cancelled_consumer_drops_dead_connection(

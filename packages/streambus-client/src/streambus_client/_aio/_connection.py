@@ -59,9 +59,10 @@ _CONNECTION_ERRORS = (
 class ResponseFuture:
     """The response to one request: pending, received or failed."""
 
-    __slots__ = ("_event", "error", "on_done", "response")
+    __slots__ = ("_event", "error", "is_optional", "on_done", "response")
 
-    def __init__(self, on_done: Callable[[], None] | None) -> None:
+    def __init__(self, on_done: Callable[[], None] | None, *, is_optional: bool = False) -> None:
+        self.is_optional = is_optional
         self.response: Response | None = None
         self.error: ClientError | None = None
         self.on_done = on_done
@@ -294,6 +295,7 @@ class AsyncConnection:
         gives_up: Callable[[], Awaitable[bool]] | None = None,
         overdue_s: float = OVERDUE_S,
         total_s: float = math.inf,
+        is_optional: bool = False,
     ) -> Any:
         """Send a request and wait for its response; return None if ``answered`` is false.
 
@@ -304,10 +306,10 @@ class AsyncConnection:
         Raises:
             ConnectionLostError: the connection was lost before the response arrived.
             RequestTimedOutError: no response in time. The connection is closed, unless an earlier
-                request still waits on it.
+                request that is not optional still waits on it.
             ClientError: the broker refused the request as a whole.
         """
-        now, reply = anyio.current_time(), ResponseFuture(None)
+        now, reply = anyio.current_time(), ResponseFuture(None, is_optional=is_optional)
         wait = ResponseWait(now, self.core.reads, timeout_s, overdue_s, now + total_s)
         is_idle = answered and not self.core.in_flight_count and not self._send_lock.locked()
         correlation_id, frame = self.core.request(message, answered=answered)
@@ -329,7 +331,8 @@ class AsyncConnection:
                     raise errors.exceptions[0] from None
             if reply.done:
                 return reply.message()
-            if next(iter(self._replies.values()), reply) is reply:
+            needed = (one for one in self._replies.values() if one is reply or not one.is_optional)
+            if next(needed, reply) is reply:
                 await self.close("a request timed out")
         finally:
             self._replies.pop(correlation_id, None)

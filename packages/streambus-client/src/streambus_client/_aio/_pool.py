@@ -113,6 +113,7 @@ class AsyncConnectionPool:
                 gives_up=gives_up,
                 overdue_s=call.holds_s + OVERDUE_S,
                 total_s=call.total_s,
+                is_optional=call.is_optional,
             )
         except (ConnectionLostError, RequestTimedOutError) as error:
             self._session.circuits.record_failure(call.address, str(error), self._session.clock())

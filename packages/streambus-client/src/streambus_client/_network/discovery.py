@@ -35,9 +35,9 @@ def discover_brokers(session: Session, changes: int) -> Operation[None]:
     cluster = session.cluster
     if cluster.changes != changes:
         return
-    address = cluster.candidates()[0]
+    address, timeout_s = cluster.candidates()[0], session.options.request_timeout_s
     try:
-        response = yield Call(address, MetadataRequest(()), session.options.request_timeout_s)
+        response = yield Call(address, MetadataRequest(()), timeout_s, is_optional=True)
     except ClientError as error:
         if not error.retriable:
             raise

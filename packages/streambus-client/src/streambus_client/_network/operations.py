@@ -173,6 +173,8 @@ class Call(NamedTuple):
     ``LeaderCheckSchedule``. If the check returns True, the I/O layer stops waiting and closes the
     connection. ``holds_s`` is how long the broker may intentionally delay the response, as in a
     long poll. The response becomes overdue shortly after that time.
+
+    A request that ``is_optional`` does not keep a connection open on which a later one timed out.
     """
 
     address: Address
@@ -183,6 +185,7 @@ class Call(NamedTuple):
     leader_check: LeaderCheck | None = None
     holds_s: float = 0.0
     total_s: float = math.inf
+    is_optional: bool = False
 
 
 class Pause(NamedTuple):
