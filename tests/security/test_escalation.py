@@ -58,11 +58,10 @@ def test_each_topic_of_a_request_is_authorized(target: Target) -> None:
     target.grant("write mine", "read mine")
     batch, names = encode_batch([b"v"], base_timestamp_ms=1_000), ("mine", "secret")
     with target.raw() as client:
-        for request in (
-            ProduceRequest(1, 1_000, tuple(ProducePartition(name, 0, batch) for name in names)),
-            FetchRequest(0, 0, 100, tuple(FetchPartition(name, 0, 0, -1, 100) for name in names)),
-        ):
-            assert getattr(client.call(request), "error", 0) == ErrorCode.NOT_ALLOWED
+        write = ProduceRequest(1, 1_000, tuple(ProducePartition(name, 0, batch) for name in names))
+        assert [each.error for each in client.call(write).partitions] == [0, ErrorCode.NOT_ALLOWED]
+        read = FetchRequest(0, 0, 100, tuple(FetchPartition(name, 0, 0, -1, 100) for name in names))
+        assert getattr(client.call(read), "error", 0) == ErrorCode.NOT_ALLOWED
 
 
 def test_authorization_precedes_settings_validation(target: Target) -> None:
