@@ -82,6 +82,17 @@ def test_verify_names_every_damaged_range(site):
             path.write_bytes(content)
 
 
+def test_start_fails_only_while_records_are_missing(site, tmp_path):
+    start, segment = f"tier start {site.folder}", max(site.folder.rglob("segment*"))
+    moved = segment.rename(tmp_path / "segment")
+    try:
+        assert "t[0]: offsets 2 to 2 are missing" in run(site, start, 8)
+    finally:
+        moved.rename(segment)
+    max(site.folder.rglob("manifest*")).unlink()
+    assert "was rebuilt" in run(site, start)
+
+
 def test_a_missing_or_wrong_key_is_not_damage(site, tmp_path):
     assert "--key" in run(site, "tier verify", 1)
     assert "key" in run(site, f"tier verify --key {tmp_path}/other", 1)

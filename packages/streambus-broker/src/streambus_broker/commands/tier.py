@@ -26,6 +26,7 @@ from streambus_broker.objects.sealing import OWNER, DamagedObjectError, decode_o
 from streambus_broker.objects.store import open_store
 from streambus_broker.remote.repository import TierRepository
 from streambus_broker.remote.verify import Verifier
+from streambus_broker.tiering.rebuild import is_unrepaired
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -53,14 +54,15 @@ def start(
     """Set the store for topics with local retention.
 
     The brokers use the credentials in their own environment. Run the command again to resume after
-    a recovery, or to rebuild a lost manifest.
+    a recovery, or to rebuild a lost manifest. Exits with 8 if records are still missing afterwards.
     """
     with open_admin(brokers, min(timeout_s, STORE_TIMEOUT_S)) as admin:
         admin.list_topics()  # an unreachable cluster fails sooner
     with open_admin(brokers, timeout_s) as admin:
         found = admin.start_tiering(expand_url(url), take_over=take_over)
     typer.echo(f"topics with local_retention_ms or local_retention_bytes now use {found.url}")
-    _exit_on(found.problems, 0)
+    # The problems also include completed repairs, and findings that brokers have yet to clear.
+    _exit_on(found.problems, EXIT_CHECK_FAILED if any(map(is_unrepaired, found.problems)) else 0)
 
 
 @app.command()

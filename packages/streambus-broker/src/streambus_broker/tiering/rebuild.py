@@ -25,9 +25,10 @@ if TYPE_CHECKING:
     from streambus_broker.tiering.context import TierContext
 
 _MISSING = (
-    "{}[{}]: offsets {} to {} are missing from the store; put the objects back and repeat this"
-    " command, or give up the records up to there with `streambus tier discard`"
+    "are missing from the store; put the objects back and repeat this command, or give up the"
+    " records up to there with `streambus tier discard`"
 )
+_CHANGED = "changed during its rebuild; try again"
 
 
 async def rebuild(context: TierContext, tier: TierRecord) -> list[str]:
@@ -48,7 +49,7 @@ async def rebuild(context: TierContext, tier: TierRecord) -> list[str]:
             if after != before:
                 change = topic.name, number, record.partition_id, REPAIR_EPOCH, before, after
                 stale = await context.quorum.propose(SetRemoteLogs(tier.claim, (change,)))
-                outcome = "changed during its rebuild; try again" if stale else "was rebuilt"
+                outcome = _CHANGED if stale else "was rebuilt"
                 offsets = f"offsets {after.start_offset} to {after.end_offset - 1}"
                 warnings.append(f"{topic.name}[{number}]: the manifest of {offsets} {outcome}")
             if after.start_offset > before.start_offset:
@@ -56,8 +57,16 @@ async def rebuild(context: TierContext, tier: TierRecord) -> list[str]:
                 warnings.append(f"{topic.name}[{number}]: {offsets} are no longer in the store")
                 # The client may give up, and a repeated command cannot report this again.
                 context.node.cluster_logger.warning("tier", warnings[-1], category="storage")
-            warnings += (_MISSING.format(topic.name, number, low, end - 1) for low, end in missing)
+            warnings += (
+                f"{topic.name}[{number}]: offsets {low} to {end - 1} {_MISSING}"
+                for low, end in missing
+            )
     return warnings
+
+
+def is_unrepaired(warning: str) -> bool:
+    """Whether a warning of `rebuild` names records that readers still stop at."""
+    return warning.endswith((_MISSING, _CHANGED))
 
 
 def chain(segments: Iterable[tuple[int, Extent]]) -> list[Extent]:
