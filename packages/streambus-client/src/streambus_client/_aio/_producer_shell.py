@@ -12,7 +12,7 @@ from streambus_client._aio._pool import AsyncConnectionPool
 from streambus_client._aio._producer_io import AsyncSendingClient
 from streambus_client._arguments import validate_partition, validate_timestamp
 from streambus_client._producer.core import (
-    Acknowledgement,
+    AppendResult,
     SingleRecord,
     new_sequencer,
     send_idempotent,
@@ -99,7 +99,7 @@ class AsyncProducerShell(AsyncSendingClient):
         stored_ms = timestamp_ms if append_time_ms < 0 else append_time_ms
         return RecordMetadata(topic, where.partition, offset, stored_ms)
 
-    async def _send_idempotent(self, record: SingleRecord) -> Acknowledgement:
+    async def _send_idempotent(self, record: SingleRecord) -> AppendResult:
         """Send a record idempotently, under a producer id that no other task is using."""
         while not self._sequencers:
             # If this caller is cancelled, the next one gets the sequencer.

@@ -20,7 +20,7 @@ from streambus_client._clock import monotonic
 from streambus_client._network.metadata import STALE_METADATA_CODES
 from streambus_client._producer.core import (
     RECORD_BYTES_MAX,
-    Acknowledgement,
+    AppendResult,
     new_sequencer,
     produce_error_code,
     send_idempotent,
@@ -135,7 +135,7 @@ class ProducerShell(SendingClient):
         key: bytes | None,
         headers: FlatHeaders | None,
         timestamp_ms: int,
-    ) -> Acknowledgement:
+    ) -> AppendResult:
         """Send a record idempotently, under a producer id that no other thread is using."""
         try:
             sequencer = self._sequencers.pop()
@@ -159,7 +159,7 @@ class ProducerShell(SendingClient):
         headers: FlatHeaders | None,
         timestamp_ms: int,
         sequencer: Sequencer | None,
-    ) -> Acknowledgement:
+    ) -> AppendResult:
         """Send on the fast path; take the general path if that does not succeed at once."""
         codec = self._options.codec
         stamp: ProducerStamp | None = None
@@ -196,7 +196,7 @@ class ProducerShell(SendingClient):
 
     def _exchange(
         self, fast_path: FastPath, connection: BlockingConnection, frame: bytes, correlation_id: int
-    ) -> Acknowledgement | None:
+    ) -> AppendResult | None:
         """Send a batch on its fast path; None if it has to be retried on the general path.
 
         Raises:
@@ -255,7 +255,7 @@ class ProducerShell(SendingClient):
         timestamp_ms: int,
         sequencer: Sequencer | None,
         stamp: ProducerStamp | None,
-    ) -> Acknowledgement:
+    ) -> AppendResult:
         """Send a record on the slow path, which handles retries and ordering.
 
         If the partition has pending submitted records, this record is sent after them.

@@ -531,18 +531,18 @@ class SingleRecord(NamedTuple):
     topic_id: bytes
 
 
-Acknowledgement = tuple[int, int]
+AppendResult = tuple[int, int]
 """A record's offset and append time in ms; each is -1 if no broker has reported it."""
 
 
-def send_one(session: Session, record: SingleRecord) -> Operation[Acknowledgement]:
+def send_one(session: Session, record: SingleRecord) -> Operation[AppendResult]:
     """Send a record to its leader, retrying until the deadline."""
     return (yield from _send_batch(session, record, NO_PRODUCER, None))
 
 
 def send_idempotent(
     session: Session, record: SingleRecord, sequencer: Sequencer, stamp: ProducerStamp | None
-) -> Operation[Acknowledgement]:
+) -> Operation[AppendResult]:
     """Send a record idempotently to its leader, retrying until the deadline.
 
     Args:
@@ -590,7 +590,7 @@ def _send_batch(
     record: SingleRecord,
     stamp: ProducerStamp,
     on_failure: Callable[[], None] | None,
-) -> Operation[Acknowledgement]:
+) -> Operation[AppendResult]:
     where, acks = record.where, record.acks
     batch = ProducePartition(where.topic, where.partition, record.encode(stamp))
     response: ProduceResponse | None = yield from request_leader(
