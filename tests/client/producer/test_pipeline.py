@@ -271,6 +271,29 @@ def test_small_requests_overlap_only_for_a_distant_broker(round_trip_s, overlaps
     assert bool(run.send(1)) == overlaps
 
 
+@pytest.mark.parametrize(
+    ("responses_s", "requests"), [([0.012, 0.3], 1), ([0.012, 0.3, 0.012], 5), ([0.012, 0.014], 5)]
+)
+def test_batches_grow_while_requests_queue_at_the_broker(responses_s, requests):
+    run = Run(batch_bytes_max=KIB)
+    for took_s in responses_s:
+        run.core.sender.windows[1].on_response(20, 0, took_s)
+    for _ in range(5):
+        run.submit()
+        run.send(1)
+        run.now += 0.004
+    assert len(run.pipelines[1].calls) == requests
+
+
+def test_full_batches_overlap_while_requests_queue_at_the_broker():
+    run = Run()
+    for took_s in (0.012, 0.3):
+        run.core.sender.windows[1].on_response(20, 0, took_s)
+    for _ in range(3):
+        run.submit(size_bytes=60)
+        assert run.send(1)
+
+
 def test_window_follows_the_bandwidth():
     window = Window()
 

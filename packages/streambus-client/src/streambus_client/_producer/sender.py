@@ -303,7 +303,7 @@ class Sender:
         window = self.windows[node_id]
         if len(calls) >= REQUESTS_MAX or sum(map(_size_of, calls)) >= window.size_bytes:
             return []
-        may_be_small = now >= calls[-1].sent_at + window.gap_s
+        may_be_small = window.may_overlap(calls[-1].sent_at, now)
         batches = self._accumulator.next_batches()
         if self._options.repeatable:
             for oldest, batch in self._accumulator.successors(BATCHES_IN_FLIGHT_MAX):

@@ -7,6 +7,8 @@ Rules:
     3. A request takes at most half the window, but always one batch.
     4. Small requests overlap only if the broker is distant, and are spread over the round trip.
        With a nearby broker, waiting for the response costs little, and makes batches larger.
+    5. Small requests are at least the latest queueing delay apart. More of them would only add
+       work for a saturated broker, which needs fewer and larger batches to catch up.
 """
 
 from __future__ import annotations
@@ -32,14 +34,23 @@ class Window:
         size_bytes: no request is added once this many bytes are in flight.
         delivered_bytes: the total size of all requests that got a response.
         gap_s: the time between overlapping small requests; infinite if they must not overlap.
+        queueing_s: by how much the latest response time exceeded the round trip.
     """
 
-    __slots__ = ("_bytes_per_s_min", "_round_trip_s", "delivered_bytes", "gap_s", "size_bytes")
+    __slots__ = (
+        "_bytes_per_s_min",
+        "_round_trip_s",
+        "delivered_bytes",
+        "gap_s",
+        "queueing_s",
+        "size_bytes",
+    )
 
     def __init__(self) -> None:
         self.size_bytes: float = _BYTES_INITIAL
         self.delivered_bytes = 0
         self.gap_s = math.inf
+        self.queueing_s = 0.0
         self._round_trip_s = _ROUND_TRIP_S_MAX
         self._bytes_per_s_min: float = _SLOW_BYTES_PER_S
 
@@ -47,6 +58,10 @@ class Window:
     def request_bytes(self) -> float:
         """The size at which a request is full (rule 3)."""
         return min(self.size_bytes / 2, _REQUEST_BYTES_MAX)
+
+    def may_overlap(self, last_sent_at: float, now: float) -> bool:
+        """Whether a small request may follow a request that is in flight (rules 4 and 5)."""
+        return now >= last_sent_at + max(self.gap_s, self.queueing_s)
 
     def transmission_s_max(self, size_bytes: int) -> float:
         """How long a request may take to arrive, after a proxy has buffered all of it."""
@@ -65,6 +80,7 @@ class Window:
             self._round_trip_s = took_s
             is_distant = took_s >= _DISTANT_S
             self.gap_s = took_s / _SMALL_REQUESTS_PER_ROUND_TRIP if is_distant else math.inf
+        self.queueing_s = took_s - self._round_trip_s
         delivered = self.delivered_bytes - delivered_before
         bytes_per_s = delivered / (took_s or 1e-6)
         if delivered >= _BYTES_MIN:
