@@ -11,8 +11,10 @@ from tests.releases import archive, new_names, samples, surface
 
 
 def anonymous(member):
-    """Leave out logs, and the owner's name."""
+    """Leave out logs, bytecode, and the owner's name."""
     if member.name.count("/") == 1 and member.name.endswith(".log"):
+        return None
+    if member.name.endswith("__pycache__"):
         return None
     member.uid, member.gid, member.uname, member.gname = 0, 0, "", ""
     return member
@@ -41,7 +43,8 @@ def record(target):
     with tempfile.TemporaryDirectory() as scratch:
         folder = Path(scratch)
         extras = "[backup,kubernetes,oauth,schemas,tracing]"
-        python = archive.installed_from(archive.ROOT, folder, "confluent-kafka", extras=extras)
+        libraries = "confluent-kafka", "deltalake", "pyarrow"
+        python = archive.installed_from(archive.ROOT, folder, *libraries, extras=extras)
         surface.write(promised_surface(python), target)
         subprocess.run([python, "-P", samples.__file__, folder / "written"], check=True)
         pack(folder / "written", target)

@@ -28,6 +28,10 @@ ENDINGS = ("stop", "kill")
 HAS_FORMAT_2 = hasattr(client.Admin, "create_link")
 """Whether the release has groups, transactions, compaction, schemas, security, links and backup."""
 HAS_QUEUES = hasattr(client.Admin, "create_queue")
+HAS_LEVEL_7 = hasattr(client.Admin, "start_tiering")
+"""Whether the release has tiered storage, ``--processes`` and connectors."""
+STORE = "/proc/self/cwd/store"
+"""A store's absolute path is part of the metadata. This path follows the sample's folder."""
 PASSWORD = "the password of a sample"
 FOR_EVER = {"retention_ms": -1}
 
@@ -141,6 +145,7 @@ class Brokers(contextlib.AbstractContextManager):
         self.address = ",".join(addresses)
         self.python = python
         self.processes = {}
+        self.process_count = len(addresses)
         self.security = {}
         authority = self.folder / "1" / "security" / "ca.crt"
         if authority.exists():
@@ -170,7 +175,7 @@ class Brokers(contextlib.AbstractContextManager):
         for node_id, process in self.processes.items():
             assert process.poll() is None, self.log(node_id)
         with contextlib.suppress(client.ClientError), self.admin(request_timeout_ms=3000) as admin:
-            ready = [each.ready for each in admin.health()] == [True] * len(self.addresses)
+            ready = [each.ready for each in admin.health()] == [True] * self.process_count
             return ready and (len(self.addresses) == 1 or not admin.describe_cluster().troubles)
         return False
 
@@ -392,6 +397,102 @@ def write_backup(folder, brokers):
         admin.stop_backup()
 
 
+@contextlib.contextmanager
+def tiered_brokers(folder, address, *more):
+    more += ("--tier-segment-bytes", "16384", "--tier-upload-interval-ms", "500")
+    more += ("--tier-local-delay-ms", "500", "--retention-check-ms", "200")
+    if (folder / "key").exists():
+        more += ("--tier-key", folder / "key")
+    with contextlib.chdir(folder), Brokers(folder, [address], *flags(), *more) as brokers:
+        brokers.process_count = 2
+        yield brokers.start()
+
+
+def wait_until_remote(admin):
+    def is_remote():
+        partitions = admin.describe_tiering().partitions
+        return sum(each.remote_bytes > 0 and each.local_bytes == 0 for each in partitions) == 3
+
+    wait_for(is_remote, "the records are only in the store")
+
+
+def write_tiered(folder, address, ending):
+    """Two processes, with ``orders`` only in the store; that is encrypted in the killed sample."""
+    (folder / "store").mkdir()
+    if ending == "kill":
+        (folder / "key").write_text("1" * 64)
+    with tiered_brokers(folder, address, "--processes", "2") as brokers, brokers.admin() as admin:
+        admin.start_tiering(STORE)
+        admin.create_topic("orders", partitions=3, config=FOR_EVER)
+        write_records(brokers)
+        write_kafka_batches(address)
+        write_format_2(brokers)
+        found = read_brokers(brokers)
+        admin.alter_topic("orders", config={"local_retention_bytes": 0})
+        wait_until_remote(admin)
+        brokers.end(ending)
+    return found
+
+
+# --- connectors --------------------------------------------------------------------------------
+
+COUNTER = """
+from streambus_connect import Source, SourceRecord
+
+class Counter(Source):
+    def open(self, position):
+        self.next = position or 0
+
+    def read(self, limits):
+        start, self.next = self.next, int((self.context.folder / "count").read_text())
+        values = [b'{"n": %d}' % each for each in range(start, self.next)]
+        return [SourceRecord("numbers", each, key=each) for each in values], self.next
+"""
+CONNECTORS = """
+sources.counter = { type = "counter:Counter" }
+sinks.files = { type = "files", topics = ["numbers"], path = "files", flush_ms = 100 }
+sinks.delta = { type = "delta", topics = ["numbers"], path = "delta/{topic}", flush_ms = 100 }
+"""
+
+
+def read_sinks(folder):
+    import pyarrow as pa
+    import pyarrow.parquet as pq
+    from deltalake import DeltaTable, QueryBuilder
+
+    tables = {"files": list(map(pq.read_table, folder.glob("files/numbers/*.parquet")))}
+    if any(folder.glob("delta/numbers/_delta_log/*.json")):
+        query = QueryBuilder().register("t", DeltaTable(folder / "delta/numbers"))
+        tables["delta"] = [pa.table(query.execute("select * from t").read_all())]
+    return {
+        sink: sorted(row["n"] for table in tables.get(sink, ()) for row in table.to_pylist())
+        for sink in ("files", "delta")
+    }
+
+
+def run_connectors(brokers, count):
+    """Copy the numbers below ``count`` to both sinks, kill the connectors, and read the sinks."""
+    from streambus_connect.testing import ConnectProcess
+
+    folder = brokers.folder
+    (folder / "count").write_text(str(count))
+    with ConnectProcess(folder / "connect.toml", brokers.address):
+        wait_for(
+            lambda: all(len(set(each)) == count for each in read_sinks(folder).values()),
+            "the sinks have all numbers",
+        )
+    return read_sinks(folder)
+
+
+def write_connectors(folder, address):
+    """The positions of a source, a Parquet sink and a Delta sink."""
+    (folder / "counter.py").write_text(COUNTER)
+    (folder / "connect.toml").write_text(CONNECTORS)
+    with Brokers(folder, [address], *flags()) as brokers, brokers.start().admin() as admin:
+        admin.create_topic("numbers", partitions=2, config=FOR_EVER)
+        return run_connectors(brokers, 10)
+
+
 def write_all(root):
     from streambus_broker.demo.cluster import local_addresses
 
@@ -432,6 +533,11 @@ def write_all(root):
                     write_backup(folder_of("backup"), brokers)
                     expected["backup"] = expected[brokers.folder.name]
                 brokers.end(ending)
+        if HAS_LEVEL_7:
+            name, (address,) = f"tiered-{ending}", local_addresses(1, consecutive=2)
+            expected[name] = write_tiered(folder_of(name), address, ending)
+    if HAS_LEVEL_7:
+        expected["connectors"] = write_connectors(folder_of("connectors"), *local_addresses(1))
     (root / "expected.json").write_text(json.dumps(expected, indent=1) + "\n")
 
 
