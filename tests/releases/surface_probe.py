@@ -157,7 +157,7 @@ def json_keys(value, path=""):
     if isinstance(value, dict):
         for key, item in value.items():
             yield from json_keys(item, f"{path}.{key}")
-    elif value is not None:
+    elif value is not None and path != ".brokers[].commit":  # null in an editable install
         yield f"{path}:{JSON_TYPES[type(value)]}"
         for item in value if isinstance(value, list) else ():
             yield from json_keys(item, f"{path}[]")
