@@ -122,3 +122,16 @@ def cluster(tmp_path: Path) -> Iterator[Cluster]:
     """Three brokers."""
     with running_cluster(tmp_path) as running:
         yield running
+
+
+@contextmanager
+def running_kafka_cluster(path):
+    """A cluster for a `KafkaClient`, which does not reconnect.
+
+    A broker disconnects Kafka clients once it has seen the cluster grow to three hosts, as in a
+    slow start. Without `kafka_listen`, it watches for growth only from the first such client on.
+    """
+    with running_cluster(path) as cluster:
+        states = [cluster.broker(each).node.state for each in cluster.brokers]
+        wait_until(lambda: all(len(each.brokers) == 3 for each in states), "all brokers are known")
+        yield cluster

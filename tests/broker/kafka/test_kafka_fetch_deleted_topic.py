@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 from streambus_client import Admin
 from streambus_protocol.kafka import KafkaErrorCode as Code
-from tests.cluster.conftest import running_cluster
+from tests.cluster.conftest import running_kafka_cluster
 from tests.cluster.test_kafka_clients import connect
 from tests.support.waiting import wait_until
 
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 
 def test_the_topic_is_unknown(tmp_path: Path) -> None:
-    with running_cluster(tmp_path, kafka_listen="127.0.0.1:0") as cluster:
+    with running_kafka_cluster(tmp_path) as cluster:
         node = cluster.broker(1).node
         with Admin(cluster.bootstrap) as admin:
             admin.create_topic("t")
