@@ -69,6 +69,31 @@ def test_brokers_serve_their_data_before_and_after_the_upgrade_is_final(
             assert [each.offset for each in sent] == ends
 
 
+@each_sample("tiered")
+def test_processes_read_and_extend_their_remote_logs(release, sample, expected, tmp_path):
+    folder, (address,) = unpack(release, sample, tmp_path), local_addresses(1, consecutive=2)
+    with samples.tiered_brokers(folder, address) as brokers, brokers.admin() as admin:
+        assert len({each.replicas for each in admin.describe_topic("orders").partitions}) == 2
+        assert read(brokers, expected) == expected
+        before = samples.records_of(brokers, "orders")
+        admin.alter_cluster({"level": LEVEL_MAX})
+        admin.start_tiering(samples.STORE, take_over=True)
+        with brokers.producer() as producer:
+            producer.send("orders", b"later", partition=2)
+        samples.wait_until_remote(admin)
+        *after, last = samples.records_of(brokers, "orders")
+        assert (after, last[4]) == (before, b"later")
+
+
+@each_sample("connectors")
+def test_connectors_resume_at_their_positions(release, sample, expected, tmp_path):
+    folder = unpack(release, sample, tmp_path)
+    assert samples.read_sinks(folder) == expected
+    with samples.Brokers(folder, local_addresses(1), *samples.flags()) as brokers:
+        found = samples.run_connectors(brokers.start(), 20)
+    assert found == {sink: list(range(20)) for sink in expected}
+
+
 @each_sample("backup")
 def test_a_backup_is_restored(release, sample, expected, tmp_path):
     backup = unpack(release, sample, tmp_path)
