@@ -63,6 +63,8 @@ class Feature(Enum):
     PARTIAL_FAILURES = 7, "leaders and in-sync sets avoid slow disks and broken routes"
     TIERED_STORAGE = 7, "tiered storage"
 
+    NUMBERED_REQUESTS = 8, "transaction markers and offset commits are ordered by a number"
+
     def __init__(self, level: int, description: str) -> None:
         self.level = level
         self.description = description
