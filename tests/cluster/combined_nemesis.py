@@ -82,7 +82,8 @@ class CombinedNemesis(Nemesis):
         self.hosts.bucket.failing = 0.0
         for host in self.hosts.all:
             self._free_disk_space(host)
-            host.sync_delay_s = host.skew_ms = host.process.clock_skew_ms = 0
+            host.sync_delay_s = 0
+            host.set_clock(0)
         await super().heal()
         for host in self.hosts.all:
             if host.stopping.is_set():  # `hold` has interrupted a restart
@@ -156,7 +157,7 @@ class CombinedNemesis(Nemesis):
     async def _clock(self):
         """Only one broker's clock is ever wrong: retention trusts the majority."""
         host, hours = self._wrong_clock, self._random.choice((0, -1, 1, -365 * 24))
-        host.skew_ms = host.process.clock_skew_ms = hours * 3_600_000
+        host.set_clock(hours * 3_600_000)
 
     async def _remote(self):
         """The backup's store fails for a while, or the link's target loses power."""

@@ -92,7 +92,6 @@ class Host(Machine):
         lost_data: Whether synced data was taken from its disk at some time.
         loss_unnoticed: Whether that happened to its present disk, which the broker may refuse.
         removed: How often the broker learned of its removal, was wiped, and rejoined.
-        skew_ms: How far its wall clock is ahead.
         rate: The speed of its monotonic clock; 1 means no drift.
         lowest: The lower bound of its high watermark, by partition.
         lapsed_s: The expiry time of the broker's lease, if a check found it expired.
@@ -120,7 +119,6 @@ class Host(Machine):
         self.lost_data = False
         self.loss_unnoticed = False
         self.removed = 0
-        self.skew_ms = 0
         self.rate = 1.0
         self.starts = 0
         self.stopping = asyncio.Event()
@@ -186,7 +184,6 @@ class Hosts:
         host.starts += 1
         name = f"broker-{host.node_id}.{host.starts}"
         host.begin(name)
-        host.process.clock_skew_ms = host.skew_ms
         host.stopping = asyncio.Event()
         host.lowest = {}
         host.lapsed_s = None

@@ -336,8 +336,7 @@ class Nemesis(Operators, TargetedFaults):
     async def _clock(self) -> None:
         host = self._pick_host()
         hour_ms = 3_600_000
-        host.skew_ms = self._random.choice((0, -hour_ms, hour_ms, -365 * 24 * hour_ms, 50))
-        host.process.clock_skew_ms = host.skew_ms
+        host.set_clock(self._random.choice((0, -hour_ms, hour_ms, -365 * 24 * hour_ms, 50)))
 
     async def _disk_fails(self) -> None:
         """The n-th call of a kind fails, once or from then on; later the disk is replaced."""

@@ -189,7 +189,7 @@ class QueueScenario(GroupScenario):
         self.simulation.happened("skew clock")
         host, self._has_true_clocks = self._skewed_host, False
         skew_ms = self.random.choice((-1, 1)) * self.random.choice((700, 60_000, 7_200_000))
-        host.skew_ms = host.process.clock_skew_ms = skew_ms
+        host.set_clock(skew_ms)
 
     async def _depose_leader(self):
         await self._tail((TOPIC, self.random.randrange(self.pace.partitions)))

@@ -164,6 +164,18 @@ class SimulatedCluster:
         """Resume a paused broker."""
         self.machines[node_id].process.resume()
 
+    def set_clock(self, node_id: int, skew_ms: int) -> None:
+        """Make a broker's wall clock jump. Its monotonic clock is unaffected.
+
+        The skew survives restarts, and can be set before `run`.
+
+        Args:
+            node_id: The broker.
+            skew_ms: How far the clock is ahead of the true time; negative if behind, 0 if right.
+        """
+        self.simulation.happened("clock", node_id, skew_ms)
+        self.machines[node_id].set_clock(skew_ms)
+
     def partition(self, one: int, other: int) -> None:
         """Block all traffic between two brokers, until `heal`."""
         self.simulation.network.partition(self.machines[one].name, self.machines[other].name)

@@ -81,6 +81,7 @@ class Machine:
         self.sync_delay_s = 0.0
         self.process: SimulatedProcess
         self.broker: Broker | None = None
+        self._clock_skew_ms = 0
 
     @property
     def name(self) -> str:
@@ -92,10 +93,17 @@ class Machine:
         """Whether the broker's process is alive, even if paused."""
         return self.process.alive
 
+    def set_clock(self, skew_ms: int) -> None:
+        """Set the wall clock this far ahead of the true time, also for later processes."""
+        self._clock_skew_ms = skew_ms
+        if hasattr(self, "process"):
+            self.process.clock_skew_ms = skew_ms
+
     def begin(self, name: str) -> SimulatedProcess:
         """Create the broker's next process, and bring the machine up."""
         self.simulation.network.set_down(self.name, down=False)
         self.process = self.simulation.process(name, self.name)
+        self.process.clock_skew_ms = self._clock_skew_ms
         return self.process
 
     def doors(self, random: Random, sync_s_max: float, clock_rate: float = 1.0) -> Environment:

@@ -6,6 +6,8 @@ Rules:
   be split or coalesced, as TCP does. There is no ordering between different connections.
 - A connection may stall, break after any byte, or fall silent permanently without telling either
   end.
+- A delayed connection delivers its bytes even if the sender has closed it or died meanwhile, as a
+  proxy does. So a request can arrive after its retry.
 - Bytes sent across a network partition are delivered once the partition heals, as with TCP
   retransmission. ``cut`` resets connections at once.
 - Distance and bandwidth are properties of a route, which ``heal`` does not change.
@@ -35,6 +37,7 @@ _HIGH_WATER_BYTES = 64 * 1024
 _KERNEL_BYTES = 128 * 1024  # bytes that both kernels buffer before a writer notices
 _CONNECT_TRIES_S = (1.0, 2.0, 4.0, 13.0)  # like TCP's SYN retransmission delays
 _EPHEMERAL_PORT = 40_000
+_LATE_CLOSE_S = 1.0  # the receiver has this long to act on late bytes before it sees the close
 
 
 @dataclass(slots=True)
@@ -50,6 +53,9 @@ class Faults:
         stall_probability: How often a write, and all later data, is delayed.
         stall_s_max: The maximum duration of a stall.
         silence_probability: The probability that a connection dies silently at a write.
+        late_probability: How often a write, and all later data, arrives late even if the sender
+            closes the connection or dies first.
+        late_s_max: The maximum delay of such a write.
     """
 
     latency_min_s: float = 0.000_05
@@ -59,6 +65,55 @@ class Faults:
     stall_probability: float = 0.0
     stall_s_max: float = 1.0
     silence_probability: float = 0.0
+    late_probability: float = 0.0
+    late_s_max: float = 10.0
+
+
+class Delay:
+    """Holds back one direction of a connection, from a chosen write until `release`.
+
+    Attributes:
+        transport: The sending end; None until a write has matched.
+        pieces: The data held back; None stands for a close.
+        is_reset: Whether the sender has reset the connection, or died.
+    """
+
+    def __init__(self, network: SimulatedNetwork, seconds: float | None) -> None:
+        self.transport: SimulatedTransport | None = None
+        self.pieces: list[bytes | None] = []
+        self.is_reset = False
+        self._network = network
+        self._seconds = seconds
+
+    @property
+    def caught(self) -> bool:
+        """Whether a write has matched."""
+        return self.transport is not None
+
+    def begin(self, transport: SimulatedTransport) -> None:
+        """Hold back everything that a transport sends from now on."""
+        network = self._network
+        network.triggers.pop(self, None)
+        self.transport, transport.delay = transport, self
+        if self._seconds is not None:
+            network.at(network.loop.now_s + self._seconds, self.release)
+
+    def release(self) -> None:
+        """Deliver the data, and any close a second later. Without a match, stop waiting for one."""
+        network, transport = self._network, self.transport
+        network.triggers.pop(self, None)
+        if transport is None or transport.delay is not self:
+            return
+        transport.delay = None
+        for piece in filter(None, self.pieces):
+            transport._propagate(piece)
+        if self.is_reset or None in self.pieces:
+            network.simulation.happened("delivery after close", transport._label)
+            transport._arrives_s = max(transport._arrives_s, network.loop.now_s) + _LATE_CLOSE_S
+            if self.is_reset:
+                transport._send_reset(transport._arrives_s)
+            else:
+                transport._propagate(None)
 
 
 class SimulatedServer:
@@ -125,6 +180,7 @@ class SimulatedTransport(asyncio.Transport):
         self.protocol: Any = None
         self.lost = False
         self.silent = False
+        self.delay: Delay | None = None
         self.held: list[bytes | None] = []  # data that arrived while the route was blocked
         self._label = f"{remote[0]}:{remote[1]} -> {local[0]}:{local[1]}"
         self._route = local[0], remote[0]
@@ -179,6 +235,8 @@ class SimulatedTransport(asyncio.Transport):
             return
         piece = bytes(data)
         network = self._network
+        if network.triggers and self.delay is None:
+            self._match_triggers(piece)
         if network.random.random() < network.trouble_probability and self._inject_fault(piece):
             return
         self._unread_bytes += len(piece)
@@ -203,6 +261,13 @@ class SimulatedTransport(asyncio.Transport):
 
     # --- the network's side --------------------------------------------------------------------
 
+    def _match_triggers(self, piece: bytes) -> None:
+        for delay, matches in self._network.triggers.items():
+            if matches(self.local[0], self.remote[0], piece):
+                self._network.simulation.happened("late", self._label)
+                delay.begin(self)
+                return
+
     def _inject_fault(self, piece: bytes) -> bool:
         """Inject a fault into a write; return whether the fault consumed the write."""
         network = self._network
@@ -220,6 +285,10 @@ class SimulatedTransport(asyncio.Transport):
         if kind == "stall":
             stall_s = network.faults.stall_s_max * random.random()
             self._arrives_s = max(self._arrives_s, network.loop.now_s + stall_s)
+            return False
+        if kind == "late":
+            if self.delay is None:
+                Delay(network, network.faults.late_s_max * random.random()).begin(self)
             return False
         if kind == "silence":
             self.silent = self.peer.silent = True
@@ -239,9 +308,14 @@ class SimulatedTransport(asyncio.Transport):
         network = self._network
         network.loop.call_soon(self._connection_lost, error, context=self._context)
         self._discard_unsent()
-        if not self.silent:
-            peer = self.peer
-            at_s = max(self._arrives_s, network.loop.now_s + network.latency_s(self._route))
+        self._send_reset(self._arrives_s)
+
+    def _send_reset(self, earliest_s: float) -> None:
+        if self.delay is not None:
+            self.delay.is_reset = True
+        elif not self.silent:
+            network, peer = self._network, self.peer
+            at_s = max(earliest_s, network.loop.now_s + network.latency_s(self._route))
             network.at(
                 at_s, peer.tell, peer._connection_lost, ConnectionResetError("reset by peer")
             )
@@ -290,6 +364,9 @@ class SimulatedTransport(asyncio.Transport):
         """Schedule the arrival of a chunk of data, after all earlier chunks."""
         if self.silent:
             return
+        if self.delay is not None:
+            self.delay.pieces.append(piece)
+            return
         network = self._network
         at_s = network.loop.now_s + network.latency_s(self._route)
         if network.slowed:
@@ -325,7 +402,7 @@ class SimulatedTransport(asyncio.Transport):
             return
         # The peer process is dead: a running host sends a reset, a powered-off host nothing.
         network = self._network
-        if network.is_up(self.remote[0]) and not self._is_process_dead():
+        if network.is_up(self.remote[0]) and peer.delay is None and not self._is_process_dead():
             at_s = network.loop.now_s + network.latency_s(self._route)
             network.at(at_s, self.tell, self._connection_lost, ConnectionResetError("reset"))
 
@@ -390,6 +467,7 @@ class SimulatedNetwork:
         blocked: The blocked routes, and how often each was blocked.
         slowed: The extra delay of each slowed route.
         bottlenecks: The link of each route with limited bandwidth.
+        triggers: The delays that wait for a write, each with its condition.
     """
 
     def __init__(self, simulation: World, faults: Faults | None = None) -> None:
@@ -402,6 +480,7 @@ class SimulatedNetwork:
         self.slowed: dict[tuple[str, str], float] = {}
         self.no_route: set[tuple[str, str]] = set()
         self.bottlenecks: dict[tuple[str, str], Bottleneck] = {}
+        self.triggers: dict[Delay, Callable[[str, str, bytes], object]] = {}
         self._distances_s: dict[tuple[str, str], float] = {}
         self._down: dict[str, None] = {}
         self._held: dict[SimulatedTransport, None] = {}
@@ -419,6 +498,7 @@ class SimulatedNetwork:
             "reset": faults.reset_probability,
             "stall": faults.stall_probability,
             "silence": faults.silence_probability,
+            "late": faults.late_probability,
         }
         self.trouble_probability = sum(self._failures.values())
 
@@ -474,6 +554,25 @@ class SimulatedNetwork:
         """Delay traffic from one host to another, until `heal`."""
         self.slowed[(source, target)] = seconds
         self.simulation.trace("slow", source, target, seconds)
+
+    def delay_next(
+        self, matches: Callable[[str, str, bytes], object], seconds: float | None = None
+    ) -> Delay:
+        """Hold back the next matching write, and all later data in its direction.
+
+        Other connections work, so the sender can time out and retry. The data still arrives, even
+        if the sender has closed the connection or died. `heal` does not end the delay.
+
+        Args:
+            matches: Called with the source host, the target host and the bytes of each write.
+            seconds: How long the data is held; None holds it until the result's ``release()``.
+
+        Returns:
+            The delay. Its ``caught`` says whether a write has matched.
+        """
+        delay = Delay(self, seconds)
+        self.triggers[delay] = matches
+        return delay
 
     def heal(self) -> None:
         """Remove every block and extra delay; held-back data arrives now."""
@@ -548,11 +647,8 @@ class SimulatedNetwork:
                 self.transports.pop(transport)
                 transport.lost = True
                 transport._discard_unsent()
-                if reset and not transport.silent:
-                    peer = transport.peer
-                    error = ConnectionResetError("reset by peer")
-                    at_s = self.loop.now_s + self.latency_s(transport._route)
-                    self.at(at_s, peer.tell, peer._connection_lost, error)
+                if reset:
+                    transport._send_reset(0.0)
 
     # --- what the loop asks for ----------------------------------------------------------------
 
