@@ -21,6 +21,7 @@ from __future__ import annotations
 import asyncio
 import struct
 from collections import deque
+from itertools import count
 from typing import TYPE_CHECKING, Any, ClassVar, cast
 
 from streambus_broker.clocks import perf_counter_ns
@@ -142,6 +143,7 @@ class Connection(asyncio.Protocol):
     serves_brokers: ClassVar[bool] = True
     needs_handshake: ClassVar[bool] = True
     sees_coordination_topic: ClassVar[bool] = True
+    _numbers: ClassVar[count[int]] = count()
 
     __slots__ = (
         "_backlog",
@@ -177,6 +179,7 @@ class Connection(asyncio.Protocol):
         "last_active_tick",
         "listener",
         "login",
+        "number",
         "opened_tick",
         "pending",
         "permission_cache",
@@ -189,6 +192,7 @@ class Connection(asyncio.Protocol):
 
     def __init__(self, server: ServerContext[Connection, Route]) -> None:
         self.server = server
+        self.number = next(self._numbers)  # a client that reconnects gets a higher one
         self.transport: asyncio.Transport = cast("asyncio.Transport", None)
         self.address = ""  # empty until admitted
         self.listener = DEFAULT  # selects the brokers' addresses in responses
