@@ -7,8 +7,9 @@ their deadline, so a retriable error reaches a caller only when time ran out.
 
 from __future__ import annotations
 
+import copy
 import copyreg
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Self
 
 from streambus_protocol import ErrorCode
 
@@ -17,6 +18,17 @@ if TYPE_CHECKING:
 
     from streambus_client._types import Record, TopicPartition
 
+_AFTER_WRITE_CODES = frozenset(
+    {
+        ErrorCode.NOT_LEADER,  # also from a leader that was deposed after the append
+        ErrorCode.NOT_ENOUGH_REPLICAS_AFTER_APPEND,
+        ErrorCode.REQUEST_TIMED_OUT,
+        ErrorCode.STORAGE_FAILED,
+        ErrorCode.INTERNAL,
+    }
+)
+"""The codes with which a broker may respond to a request that it has written."""
+
 
 class ClientError(Exception):
     """The base class of all client errors.
@@ -24,10 +36,21 @@ class ClientError(Exception):
     Attributes:
         code: the broker's error code, or None if the error arose in the client.
         retriable: whether the same call may succeed if retried.
+        maybe_written: for a send, a commit or an acknowledgement, whether any attempt may have
+            taken effect, or still may. If False, repeating the call cannot write twice.
     """
 
     code: ErrorCode | None = None
     retriable: bool = False
+    maybe_written: bool = False
+
+    def _with_outcome(self, *, maybe_written: bool) -> Self:
+        """This error with that attribute; a copy if it differs, because calls share errors."""
+        if maybe_written == self.maybe_written:
+            return self
+        other = copy.copy(self)
+        other.maybe_written, other.__cause__ = maybe_written, self.__cause__
+        return other.with_traceback(self.__traceback__)
 
     def __reduce__(self) -> tuple[Any, ...]:
         """Pickle the message and the attributes, so that the error can cross processes."""
@@ -128,6 +151,7 @@ class ConnectionLostError(ClientError):
     """
 
     retriable = True
+    maybe_written = True
 
     def __init__(self, address: str, reason: str, *, is_refused: bool = False) -> None:
         super().__init__(f"the connection to {address} was lost: {reason}")
@@ -159,12 +183,13 @@ class RequestTimedOutError(ClientError):
 
     code = ErrorCode.REQUEST_TIMED_OUT
     retriable = True
+    maybe_written = True
 
 
 class DeliveryTimedOutError(ClientError):
     """A record was not acknowledged before its delivery deadline.
 
-    It may or may not have been written. The last failure is the ``__cause__``.
+    ``maybe_written`` tells whether it may be in the log. The last failure is the ``__cause__``.
 
     Attributes:
         topic: the record's topic.
@@ -174,6 +199,7 @@ class DeliveryTimedOutError(ClientError):
 
     code = ErrorCode.REQUEST_TIMED_OUT
     retriable = True
+    maybe_written = True
 
     def __init__(
         self, topic: str, partition: int, attempts: int, last: BaseException | None
@@ -194,6 +220,8 @@ class ProtocolViolationError(ClientError):
     Check that the address is the data port of a StreamBus broker.
     """
 
+    maybe_written = True
+
 
 class BrokerError(ClientError):
     """A broker refused a request, or a part of it; subclasses name the common reasons.
@@ -209,6 +237,7 @@ class BrokerError(ClientError):
     def __init__(self, code: ErrorCode, subject: str = "", detail: str = "") -> None:
         self.code = code
         self.retriable = code.retriable
+        self.maybe_written = code in _AFTER_WRITE_CODES
         self.subject = subject
         self.detail = detail
         text = detail or code.advice
@@ -365,6 +394,7 @@ class AcknowledgeError(ClientError):
 
     def __init__(self, failures: Mapping[tuple[str, int, int], ClientError]) -> None:
         self.failures = dict(failures)
+        self.maybe_written = any(each.maybe_written for each in failures.values())
         (topic, partition, offset), reason = next(iter(failures.items()))
         others = f" and {len(failures) - 1} more" if len(failures) > 1 else ""
         super().__init__(
@@ -397,6 +427,8 @@ class TransactionUncertainError(ClientError):
 
     Either outcome is atomic. The last failure is the ``__cause__``.
     """
+
+    maybe_written = True
 
 
 _TYPES: dict[ErrorCode, type[BrokerError]] = {

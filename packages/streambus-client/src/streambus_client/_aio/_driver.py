@@ -104,7 +104,8 @@ class AsyncRunner:
                 result: T = stop.value
                 return result
             if self.closed:
-                raise ClientClosedError("the client was closed while this call waited")
+                closed = ClientClosedError("the client was closed while this call waited")
+                raise closed._with_outcome(maybe_written=True)
             reply, failure = None, None
             if isinstance(effect, Call):
                 leader_check = effect.leader_check

@@ -10,7 +10,7 @@ import anyio
 
 from streambus_client._aio._connection import AsyncConnection
 from streambus_client._network.connection import LOGIN_TIMEOUT_S
-from streambus_client._network.operations import OVERDUE_S
+from streambus_client._network.operations import OVERDUE_S, WriteOutcome
 from streambus_client.errors import ConnectionLostError, RequestTimedOutError
 
 if TYPE_CHECKING:
@@ -64,13 +64,14 @@ class AsyncConnectionPool:
             return connection
         timeout_s = min(timeout_s, self._session.options.connect_timeout_s)
         login_timeout_s = 0.0 if self._session.options.login is None else LOGIN_TIMEOUT_S
-        with anyio.move_on_after(timeout_s + login_timeout_s):
-            return await self._tasks.run_shared(
-                (self, address), partial(self._open, address, timeout_s)
-            )
-        error = ConnectionLostError(str(address), "the connection attempt timed out")
-        self._session.cluster.explain(address, error)
-        raise error
+        with WriteOutcome():  # no request was sent
+            with anyio.move_on_after(timeout_s + login_timeout_s):
+                return await self._tasks.run_shared(
+                    (self, address), partial(self._open, address, timeout_s)
+                )
+            error = ConnectionLostError(str(address), "the connection attempt timed out")
+            self._session.cluster.explain(address, error)
+            raise error
 
     async def _open(self, address: Address, timeout_s: float) -> AsyncConnection:
         session = self._session

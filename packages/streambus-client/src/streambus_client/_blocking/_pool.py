@@ -23,7 +23,7 @@ from typing import TYPE_CHECKING, Any
 
 from streambus_client._blocking._connection import BlockingConnection
 from streambus_client._clock import monotonic
-from streambus_client._network.operations import OVERDUE_S
+from streambus_client._network.operations import OVERDUE_S, WriteOutcome
 from streambus_client.errors import ConnectionLostError, RequestTimedOutError
 
 if TYPE_CHECKING:
@@ -91,6 +91,10 @@ class ConnectionPool:
             ConnectionLostError: the connection could not be opened, or the pool is closed.
             RequestTimedOutError: no connection became free before the timeout.
         """
+        with WriteOutcome():  # no request was sent
+            return self._take(address, timeout_s)
+
+    def _take(self, address: Address, timeout_s: float) -> BlockingConnection:
         timeout_s = min(timeout_s, self._session.options.connect_timeout_s)
         deadline = monotonic() + timeout_s
         while True:

@@ -255,6 +255,23 @@ class RetryDeadline:
         return Pause(pause_s)
 
 
+class WriteOutcome:
+    """Gives the error that leaves a ``with`` block the outcome of all attempts inside it.
+
+    Attributes:
+        maybe_written: whether an attempt so far may have taken effect.
+    """
+
+    maybe_written = False
+
+    def __enter__(self) -> WriteOutcome:
+        return self
+
+    def __exit__(self, _kind: object, error: object, _trace: object) -> None:
+        if isinstance(error, ClientError) and error.maybe_written != self.maybe_written:
+            raise error._with_outcome(maybe_written=self.maybe_written) from error.__cause__
+
+
 class Session:
     """The state that the operations of one client share.
 
@@ -600,10 +617,10 @@ def request_leader(
     Raises:
         TopicNotFoundError, PartitionNotFoundError: there is no such topic or partition.
         ClientError: the leader's error, if it is not retriable; else the last failure once the
-            deadline or the retries are used up.
+            deadline or the retries are used up. Its ``maybe_written`` covers all attempts.
     """
     attempts = 0
-    with RetryDeadline(session, str(where), deadline) as retry:
+    with WriteOutcome() as outcome, RetryDeadline(session, str(where), deadline) as retry:
         while True:
             address = yield from leader(session, where, deadline)
             left_s = max(deadline - session.clock(), 0.001)
@@ -628,6 +645,7 @@ def request_leader(
                 if isinstance(error, NO_RESPONSE):
                     session.cluster.note_response(address, came=False)
                 failure = error
+            outcome.maybe_written |= failure.maybe_written
             if failure.code in STALE_METADATA_CODES:
                 session.cluster.invalidate(where.topic)  # the leader lookup confirms the error
             elif not failure.retriable:
