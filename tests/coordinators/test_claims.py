@@ -82,10 +82,48 @@ def test_offset_rewinds_only_on_explicit_request() -> None:
     assert offsets(coordinator) == [4]
 
 
+def test_numbered_commits_apply_in_the_order_of_their_numbers() -> None:
+    coordinator = group_of(1)
+    (epoch,) = joined(coordinator, "me")
+    first, second, third = (at(epoch, n)._replace(sequence=i) for i, n in enumerate((5, 90, 5), 1))
+    assert commit(coordinator, "me", first) == commit(coordinator, "me", third) == [ErrorCode.NONE]
+    assert commit(coordinator, "me", second) == [ErrorCode.CLAIM_LOST]
+    assert commit(coordinator, "me", third) == [ErrorCode.NONE]
+    assert offsets(coordinator) == [5]
+    coordinator.write(membership.leave(coordinator.group, ["me"]))
+    (epoch,) = joined(coordinator, "next")
+    commit(coordinator, "next", at(epoch, 6)._replace(sequence=1))
+    assert offsets(coordinator) == [6]
+
+
+def with_ranges(epoch: int, count: int) -> ClaimOffset:
+    finished = tuple(OffsetRange(n, n + 1) for n in range(1, 2 * count, 2))
+    return at(epoch, 0)._replace(finished=finished)
+
+
+def test_partitions_with_many_ranges_share_a_limit() -> None:
+    coordinator = group_of(3)
+    sent = map(with_ranges, joined(coordinator, "me"), (claims.SHARED_RANGES_MAX, 1001, 1000))
+    assert commit(coordinator, "me", *sent) == [0, ErrorCode.INVALID_REQUEST, 0]
+
+
+def test_a_client_that_lists_only_500_ranges_drops_no_stored_range() -> None:
+    coordinator = group_of(1)
+    (epoch,) = joined(coordinator, "me")
+    for count in (1500, 500):
+        commit(coordinator, "me", with_ranges(epoch, count))
+    assert [len(each.finished) for each in coordinator.group.claims.values()] == [1500]
+
+
 def test_finished_ranges_are_validated() -> None:
     coordinator = group_of(1)
     (epoch,) = joined(coordinator, "me")
-    wrong = [((5, 6),), ((9, 9),), ((7, 9), (8, 10)), tuple((n, n + 1) for n in range(7, 9000, 2))]
+    wrong = [
+        ((5, 6),),
+        ((9, 9),),
+        ((7, 9), (8, 10)),
+        tuple((n, n + 1) for n in range(7, 200_000, 2)),
+    ]
     for ranges in wrong:
         finished = tuple(OffsetRange(*each) for each in ranges)
         offset = ClaimOffset(epoch, 5, 0, finished, False)

@@ -29,8 +29,8 @@ MUTANTS = [
         "epoch-of-owner-not-raised",
         "coordinators.group.membership",
         "rebalance",
-        "claim._replace(owner=recipient, epoch=epoch)",
-        "claim._replace(owner=recipient)",
+        "claim.assign_to(recipient, epoch)",
+        "claim.assign_to(recipient, claim.epoch)",
         "a member that lost a partition and got it back commits what it read before",
     ),
     Mutant(

@@ -28,6 +28,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
     from streambus_client._consumer.progress import Committable
+    from streambus_protocol import ClaimOffset
 
 GROUP = "g"
 RETENTION_MS = 1000 * 1000
@@ -119,6 +120,7 @@ class Commit(NamedTuple):
     member_id: str
     claim: Claim
     ready: Committable
+    offset: ClaimOffset
 
 
 class World:
@@ -287,18 +289,17 @@ class World:
     def _commit(self, number: int) -> None:
         member = self.members[number]
         self.commits += [
-            Commit(number, member.member_id, claim, ready)
+            Commit(number, member.member_id, claim, ready, claim_offset(claim, ready, 0))
             for claim, ready in member.pending_commits()
         ]
 
     def _arrive(self, place: int) -> None:
         """A commit arrives; it may be late, and its sender may know."""
         commit = self.commits.pop(place)
-        offset = claim_offset(commit.claim, commit.ready, 0)
         now_ms = int(self.now * 1000)
         try:
             entries, [result] = offsets.commit(
-                self.coordinator.group, commit.member_id, [offset], now_ms
+                self.coordinator.group, commit.member_id, [commit.offset], now_ms
             )
         except RefusedError:
             return

@@ -23,7 +23,7 @@ from streambus_protocol import (
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-ENTRY_VERSION = 4
+ENTRY_VERSION = 5
 NO_MEMBER = ""
 """The owner of an unassigned partition."""
 NOT_EMPTY = -1
@@ -168,6 +168,7 @@ class ClaimValue(NamedTuple):
         metadata: The text that a Kafka client commits with its offset.
         retention_ms: How long after the commit a Kafka client wants the offset kept; -1 for the
             cluster's retention.
+        sequence: The number of the last commit in this epoch; 0 if there was no numbered one.
     """
 
     topic: str
@@ -180,6 +181,11 @@ class ClaimValue(NamedTuple):
     committed_ms: int = -1
     metadata: str = ""
     retention_ms: int = -1
+    sequence: int = 0
+
+    def assign_to(self, owner: str, epoch: int) -> ClaimValue:
+        """Return a copy for a new ownership, whose commits are numbered from the start."""
+        return self._replace(owner=owner, epoch=epoch, sequence=0)
 
     def clamp_to(self, end: int) -> ClaimValue:
         """Return a copy whose committed offset and processed ranges do not exceed ``end``."""

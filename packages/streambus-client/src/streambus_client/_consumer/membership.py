@@ -79,10 +79,12 @@ class Claim:
         delivered_from: The first offset of the records most recently delivered to the application.
         worker_start_times: When a worker began each record, by its offset; the oldest first.
         handled: With manual commits, the unfinished offsets whose handlers have returned.
+        commit_sequence: The number of the last commit, which orders commits at the coordinator.
     """
 
     __slots__ = (
         "awaits_seek",
+        "commit_sequence",
         "delivered_from",
         "epoch",
         "handled",
@@ -108,7 +110,7 @@ class Claim:
         finished = tuple((start, stop) for start, stop in reported.finished)
         touch = partial(dict.setdefault, touched, self.where)
         self.progress = Progress(max(reported.offset, UNKNOWN), finished, touch)
-        self.in_progress = 0
+        self.in_progress = self.commit_sequence = 0
         self.delivered_from = UNKNOWN
         self.last_progress_s = now
         self.worker_start_times: dict[int, float] = {}
@@ -171,6 +173,7 @@ class Membership:
         unmatched: Topics and patterns that match no topic.
         matched: Topics and patterns that have matched a topic at some time.
         committing: Whether a commit is in progress.
+        commit_problem: Why the last commit left out finished records; None if it did not.
         parallel: Whether several records of a partition are processed independently.
         wanted_session_ms: A session timeout that must be in effect before the member reads; None
             once the coordinator has confirmed it.
@@ -207,6 +210,7 @@ class Membership:
         self.unmatched: tuple[str, ...] = ()
         self.matched: set[str] = set()
         self.committing = False
+        self.commit_problem: str | None = None
         self.parallel = False
         self.session_s = FIRST_SESSION_MS / 1000
         self._client_id = client_id
@@ -498,7 +502,8 @@ class Membership:
     ) -> list[tuple[Claim, Committable]]:
         """Return the offsets to commit for the partitions in ``only``, or for all partitions."""
         if only is not None:
-            return [(claim, ready) for claim in only if (ready := claim.progress.committable())]
+            owned = filter(self.owns, only)
+            return [(claim, ready) for claim in owned if (ready := claim.progress.committable())]
         found = []
         for where in list(self._touched):
             claim = self.claims.get(where)
@@ -510,6 +515,14 @@ class Membership:
 
 
 def claim_offset(claim: Claim, ready: Committable, leader_epoch: int) -> ClaimOffset:
-    """Convert an assigned partition's progress to an entry of a commit request."""
+    """Convert an assigned partition's progress to an entry of its next commit request."""
+    claim.commit_sequence += 1
     finished = tuple(map(OffsetRange._make, ready.finished))
-    return ClaimOffset(claim.epoch, ready.offset, leader_epoch, finished, claim.progress.rewound)
+    return ClaimOffset(
+        claim.epoch,
+        ready.offset,
+        leader_epoch,
+        finished,
+        claim.progress.rewound,
+        claim.commit_sequence,
+    )

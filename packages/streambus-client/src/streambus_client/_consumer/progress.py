@@ -2,12 +2,13 @@
 
 Records are delivered in the order of their offsets and finished in any order. A commit holds the
 first unfinished offset, and the finished ranges beyond it. The partition's next owner skips those
-ranges.
+ranges. So a commit lists all ranges that contain a record, or it fails.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
+from itertools import islice
 from typing import TYPE_CHECKING, NamedTuple
 
 if TYPE_CHECKING:
@@ -15,11 +16,10 @@ if TYPE_CHECKING:
 
 UNKNOWN = -1
 """The placeholder position of a partition whose start offset has not been resolved yet."""
-RANGES_MAX = 500
-"""The maximum number of finished offset ranges in one commit.
-
-Records in ranges beyond this limit may be redelivered.
-"""
+PARTITION_RANGES = 1000
+"""The number of finished ranges that every coordinator stores for each partition."""
+SHARED_RANGES_MAX = 50_000
+"""The coordinator's limit on the ranges of all partitions that exceed `PARTITION_RANGES`."""
 
 
 class Committable(NamedTuple):
@@ -46,8 +46,10 @@ class Progress:
     __slots__ = (
         "_bounds",
         "_committed",
+        "_is_in_doubt",
         "_maybe_committed_to",
         "_on_change",
+        "_processed_to",
         "delivered_to",
         "done_to",
         "rewound",
@@ -65,6 +67,8 @@ class Progress:
         self._bounds = [bound for each in finished for bound in each]  # start, stop, start ...
         self._committed = Committable(offset, finished)
         self._maybe_committed_to = offset  # the highest offset that may have been committed
+        self._is_in_doubt = False  # whether an unconfirmed commit may replace `_committed`
+        self._processed_to = finished[-1][1] if finished else 0  # later ranges have no records
 
     def has_finished_from(self, offset: int) -> bool:
         """Whether any record at or after an offset is finished already."""
@@ -76,8 +80,11 @@ class Progress:
         return bool(self._bounds)
 
     def _ranges(self) -> tuple[tuple[int, int], ...]:
-        bounds = self._bounds[: 2 * RANGES_MAX]
-        return tuple(zip(bounds[::2], bounds[1::2], strict=True)) if bounds else ()
+        if not self._bounds:
+            return ()
+        count = bisect_left(self._bounds, self._processed_to)
+        bounds = self._bounds[: count + count % 2]
+        return tuple(zip(bounds[::2], bounds[1::2], strict=True))
 
     def reset(self, offset: int) -> None:
         """Restart at another offset, which may be `UNKNOWN`; earlier progress is forgotten."""
@@ -85,7 +92,7 @@ class Progress:
         self._maybe_committed_to = max(self._maybe_committed_to, self.done_to)
         self.rewound = UNKNOWN < offset < self._maybe_committed_to
         self.done_to = self.delivered_to = offset
-        self._bounds = []
+        self._bounds, self._processed_to = [], 0
 
     def seek(self, offset: int) -> None:
         """Move to another offset; unfinished records before that offset stay unfinished."""
@@ -95,6 +102,7 @@ class Progress:
         kept = bisect_left(self._bounds, offset)
         self._bounds[kept:] = [offset] * (kept % 2)
         self.undo_delivery(offset)
+        self._processed_to = offset
         self.deliver_range(offset, offset)
 
     def deliver_range(self, start: int, stop: int) -> None:
@@ -105,7 +113,9 @@ class Progress:
         """
         self._on_change()
         if start > self.delivered_to:
+            processed_to = self._processed_to
             self.mark_done(self.delivered_to, start)
+            self._processed_to = processed_to
         if stop > self.delivered_to:
             self.delivered_to = stop
 
@@ -127,7 +137,7 @@ class Progress:
     def after(self, spans: Iterable[tuple[int, int]]) -> Committable:
         """Return what could be committed if these records were finished, without side effects."""
         ahead = Progress(self.done_to)
-        ahead._bounds = self._bounds.copy()
+        ahead._bounds, ahead._processed_to = self._bounds.copy(), self._processed_to
         for start, stop in spans:
             ahead.mark_done(start, stop)
         return Committable(ahead.done_to, ahead._ranges())
@@ -155,6 +165,8 @@ class Progress:
         if not bounds and start <= self.done_to and stop <= self.delivered_to:  # finished in order
             self.done_to = stop
             return
+        if stop > self._processed_to:
+            self._processed_to = stop
         last = bisect_right(bounds, stop)  # an odd index lies within a range, which is merged
         if last % 2:
             stop, last = bounds[last], last + 1
@@ -170,10 +182,23 @@ class Progress:
         if self.done_to == UNKNOWN:
             return None
         now = Committable(self.done_to, self._ranges())
-        return None if now == self._committed and not self.rewound else now
+        return None if now == self._committed and not (self.rewound or self._is_in_doubt) else now
+
+    def reduced(self, ready: Committable) -> Committable:
+        """Return as much of ``ready`` as a coordinator always accepts; no stored range is lost."""
+        ranges, starts = ready.finished, [start for start, _ in ready.finished]
+        kept = {bisect_right(starts, start) - 1 for start, _ in self._committed.finished} - {-1}
+        others = (index for index in range(len(ranges)) if index not in kept)
+        added = list(islice(others, max(0, PARTITION_RANGES - len(kept))))
+        return Committable(ready.offset, tuple(ranges[index] for index in sorted((*kept, *added))))
+
+    def on_commit_sent(self) -> None:
+        """Record a commit that may be stored at any time, until a later one is confirmed."""
+        self._is_in_doubt = True
 
     def on_committed(self, stored: Committable) -> None:
         """Record a successful commit."""
         self._on_change()
         self._committed, self._maybe_committed_to = stored, stored.offset
+        self._is_in_doubt = False
         self.rewound = self.rewound and self.done_to < stored.offset

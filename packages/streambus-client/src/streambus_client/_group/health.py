@@ -65,6 +65,8 @@ def member_health(membership: Membership, status: HandlerStatus, now: float) -> 
         state, reason = "stalled", "the application has not read within handler_timeout_ms"
     elif not membership.may_read(now):
         state, reason = "cut off", "no heartbeat was acknowledged within the session timeout"
+    elif partitions and (problem := membership.commit_problem) is not None:
+        state, reason = "stalled", problem
     elif not partitions and membership.unmatched:
         state, reason = "waiting", f"no topic matches {', '.join(membership.unmatched)}"
     elif not partitions:

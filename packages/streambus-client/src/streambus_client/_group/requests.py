@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 from streambus_client._backoff import FAILOVER_S
 from streambus_client._consumer.membership import claim_offset
+from streambus_client._consumer.progress import PARTITION_RANGES, SHARED_RANGES_MAX
 from streambus_client._network.controller import request_controller
 from streambus_client._network.operations import (
     Call,
@@ -24,20 +25,23 @@ from streambus_client._types import TopicPartition
 from streambus_client.errors import (
     ClientError,
     PartitionLostError,
+    RequestTimedOutError,
     error_for,
 )
 from streambus_protocol import (
     COORDINATION_TOPIC,
     CommitOffsetsRequest,
     EpochQuery,
+    ErrorCode,
     OffsetForLeaderEpochRequest,
     coordination_partition,
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Iterable, Mapping
 
     from streambus_client._consumer.membership import Claim, Membership
+    from streambus_client._consumer.progress import Committable
     from streambus_protocol import OffsetForLeaderEpochResponse
 
 HEARTBEAT_GRACE_S = 1.5
@@ -186,29 +190,69 @@ def commit(
 
     Raises:
         PartitionLostError: some partitions were reassigned; the others are committed.
-        ClientError: as for ``request_leader``; the outcome is unknown, and the next commit repeats
-            the offsets.
+        BrokerError: there are too many finished ranges; those that fit are committed.
+        ClientError: as for ``request_leader``; the next commit repeats the offsets.
     """
-    while membership.committing and session.clock() < deadline:  # keep commits in order
+    while membership.committing:  # the other commit may be a transaction's, and cover more
+        if session.clock() >= deadline:
+            raise RequestTimedOutError("an earlier commit of this consumer has not finished")
         yield Pause(_COMMIT_POLL_S)
-    ready = membership.pending_commits(only)
+    ready = dict(membership.pending_commits(only))
     if not ready:
         return
-    membership.committing = True
     try:
-        epoch_of = membership.leader_epoch_of
-        offsets = tuple(
-            claim_offset(claim, stored, epoch_of(claim.where)) for claim, stored in ready
-        )
-        request = CommitOffsetsRequest(membership.group, membership.member_id, offsets)
-        response = yield from request_coordinator(session, membership.group, request, deadline)
+        membership.committing = True
+        errors = check_ranges(ready)
+        if fitting := {claim: each for claim, each in ready.items() if claim not in errors}:
+            errors |= yield from _send_commit(session, membership, fitting, deadline)
+        reduced = {
+            claim: claim.progress.reduced(ready[claim])
+            for claim, error in errors.items()
+            if error.code == ErrorCode.INVALID_REQUEST
+            and len(ready[claim].finished) > PARTITION_RANGES
+        }
+        problem = None
+        if reduced:
+            problem = f"some finished records are not committed: {errors[next(iter(reduced))]}"
+            if membership.commit_problem is None:
+                session.warn(problem)
+            errors |= yield from _send_commit(session, membership, reduced, deadline)
+        membership.commit_problem = problem
     finally:
         membership.committing = False
-    lost: ClientError | None = None
-    for (claim, stored), result in zip(ready, response.claims, strict=True):
+    if errors:
+        raise errors.popitem()[1]
+
+
+def check_ranges(ready: Mapping[Claim, Committable]) -> dict[Claim, ClientError]:
+    """Return an error for each partition whose finished ranges no coordinator would store."""
+    large = [claim for claim, each in ready.items() if len(each.finished) > PARTITION_RANGES]
+    if (
+        not large
+        or (count := sum(len(ready[each].finished) for each in large)) <= SHARED_RANGES_MAX
+    ):
+        return {}
+    detail = (
+        f"{count} finished ranges exceed the group's limit of {SHARED_RANGES_MAX}: finish earlier"
+        " records first, or poll fewer at a time"
+    )
+    return {each: error_for(ErrorCode.INVALID_REQUEST, str(each.where), detail) for each in large}
+
+
+def _send_commit(
+    session: Session, membership: Membership, ready: Mapping[Claim, Committable], deadline: float
+) -> Operation[dict[Claim, ClientError]]:
+    """Send one commit; return the error of each refused partition."""
+    offsets = []
+    for claim, stored in ready.items():
+        claim.progress.on_commit_sent()
+        offsets.append(claim_offset(claim, stored, membership.leader_epoch_of(claim.where)))
+    request = CommitOffsetsRequest(membership.group, membership.member_id, tuple(offsets))
+    response = yield from request_coordinator(session, membership.group, request, deadline)
+    errors: dict[Claim, ClientError] = {}
+    for (claim, stored), result in zip(ready.items(), response.claims, strict=True):
         if result.error:
-            lost = error_for(result.error, str(claim.where), result.detail or "")
+            errors[claim] = error_for(result.error, str(claim.where), result.detail or "")
         else:
             claim.progress.on_committed(stored)
-    if lost is not None:
-        raise lost
+    return errors

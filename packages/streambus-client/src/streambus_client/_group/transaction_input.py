@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 from streambus_client._consumer.membership import claim_offset
 from streambus_client._group.core import Span
 from streambus_client._group.hazards import Hazard
+from streambus_client._group.requests import check_ranges
 from streambus_client._network.operations import Operation, Pause
 from streambus_client._producer.plain_sends import in_any_block
 from streambus_client._producer.transactions import ConsumedOffsets
@@ -92,6 +93,7 @@ class TransactionInput:
 
         Raises:
             PartitionLostError: one of the partitions was reassigned.
+            BrokerError: the commit would have too many finished ranges.
         """
         group = self._group
         membership = group.membership
@@ -115,6 +117,8 @@ class TransactionInput:
                 detail = "now assigned to another member"
                 raise PartitionLostError(ErrorCode.CLAIM_LOST, str(claim.where), detail)
         self._stored = {claim: claim.progress.after(each) for claim, each in spans.items()}
+        if errors := check_ranges(self._stored):
+            raise errors.popitem()[1]
         epoch_of = membership.leader_epoch_of
         claims = tuple(
             claim_offset(claim, stored, epoch_of(claim.where))

@@ -27,7 +27,7 @@ from streambus_client._arguments import (
     validate_str,
 )
 from streambus_client._consumer.offsets import list_offsets
-from streambus_client._consumer.progress import RANGES_MAX, Progress
+from streambus_client._consumer.progress import Progress
 from streambus_client._group.letter_format import Content, parse_letter, replay_forms, value_digest
 from streambus_client._network.operations import Pause, partition_count, refresh_metadata
 from streambus_client._replay.result import ReplayResult, side_effects
@@ -63,6 +63,8 @@ if TYPE_CHECKING:
     from streambus_protocol import GroupPartition
 
 _FETCH_BYTES = 256 * 1024
+_GAPS_MAX = 500
+"""A replay by a client before 0.9 would drop further ranges, and so repeat letters."""
 _TRANSACTION_BYTES = 512 * 1024
 _TRANSACTION_RECORDS = 500
 _RESTARTS_MAX = 10
@@ -323,7 +325,7 @@ class Replay:
 
     def _commit(self, pending: Sequence[_Pending]) -> Operation[None]:
         done = self._progress.after(each.span for each in pending)
-        if len(done.finished) >= RANGES_MAX:  # a commit would drop ranges, and so repeat letters
+        if len(done.finished) >= _GAPS_MAX:
             reason = "too many earlier letters are not replayed; replay or discard them first"
             self._skipped[reason] += len(pending)
             return

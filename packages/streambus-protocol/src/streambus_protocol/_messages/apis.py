@@ -199,11 +199,11 @@ APIS: dict[int, Api] = {
         Api(ApiKey.BROKER_STATUS, 0, 1, sm.BrokerStatusRequest, sm.BrokerStatusResponse),
         Api(ApiKey.ALTER_SETTINGS, 0, 0, om.AlterSettingsRequest, om.AlterSettingsResponse),
         Api(ApiKey.GROUP_HEARTBEAT, 0, 1, gm.GroupHeartbeatRequest, gm.GroupHeartbeatResponse),
-        Api(ApiKey.COMMIT_OFFSETS, 0, 0, gm.CommitOffsetsRequest, gm.CommitOffsetsResponse),
+        Api(ApiKey.COMMIT_OFFSETS, 0, 1, gm.CommitOffsetsRequest, gm.CommitOffsetsResponse),
         Api(ApiKey.DESCRIBE_GROUPS, 0, 2, gm.DescribeGroupsRequest, gm.DescribeGroupsResponse),
         Api(ApiKey.ALTER_GROUP, 0, 0, gm.AlterGroupRequest, gm.AlterGroupResponse),
         Api(ApiKey.COUNT_MARKERS, 0, 0, gm.CountMarkersRequest, gm.CountMarkersResponse),
-        Api(ApiKey.END_TRANSACTION, 0, 0, tm.EndTransactionRequest, tm.EndTransactionResponse),
+        Api(ApiKey.END_TRANSACTION, 0, 1, tm.EndTransactionRequest, tm.EndTransactionResponse),
         Api(
             ApiKey.DESCRIBE_TRANSACTIONS,
             0,

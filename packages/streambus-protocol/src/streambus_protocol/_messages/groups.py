@@ -111,8 +111,9 @@ class ClaimOffset(NamedTuple):
 
     ``epoch`` identifies the assignment (see `GroupClaim`). ``offset`` is the next record to read.
 
-    An offset below the committed offset is accepted only if ``rewinds`` is set, so that a delayed
-    commit cannot move the group backwards.
+    ``sequence`` numbers the commits of this assignment from 1, including those in transactions. A
+    commit with a lower number than the stored one is refused. Without a number (0), an offset below
+    the committed offset is stored only if ``rewinds`` is set.
     """
 
     epoch: Int64
@@ -120,6 +121,7 @@ class ClaimOffset(NamedTuple):
     leader_epoch: Int32
     finished: tuple[OffsetRange, ...]
     rewinds: bool
+    sequence: Annotated[Int64, Since(1)] = 0
 
 
 class CommitOffsetsRequest(NamedTuple):

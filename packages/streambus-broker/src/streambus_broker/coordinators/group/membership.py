@@ -95,7 +95,7 @@ def heartbeat(
             entries.append(Entry(Key(Kind.MEMBER, group.name, duplicate), None))
             for partition_id in group.owned.get(duplicate, ()):
                 epoch += 1
-                claim = group.claims[partition_id]._replace(owner=request.member_id, epoch=epoch)
+                claim = group.claims[partition_id].assign_to(request.member_id, epoch)
                 entries.append(Entry(Key(Kind.CLAIM, group.name, partition_id), claim))
     declared = request.member_name, request.client_id, request.rack, request.topics
     if known is None or declared != (known.name, known.client_id, known.rack, known.topics):
@@ -365,9 +365,7 @@ def rebalance(
         if claim is None:
             start_offset = NEW_PARTITION if part >= new_from else NO_OFFSET
             claim = ClaimValue(placed.topic, placed.partition, recipient, epoch, start_offset)
-        entries.append(
-            Entry(Key(Kind.CLAIM, group.name, part), claim._replace(owner=recipient, epoch=epoch))
-        )
+        entries.append(Entry(Key(Kind.CLAIM, group.name, part), claim.assign_to(recipient, epoch)))
     for part in owners:
         if part not in kept and part not in target and part not in deleted:  # no new owner
             free = group.claims[part]._replace(owner=NO_MEMBER)

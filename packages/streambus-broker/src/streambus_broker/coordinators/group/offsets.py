@@ -3,7 +3,8 @@
 Rules:
     1. Only the owner of a partition commits its offset, and only with the epoch of its current
        assignment.
-    2. An offset moves back only on an explicit rewind: a late commit changes nothing.
+    2. The commits of an assignment are numbered, so a late commit changes nothing. Clients before
+       0.9 send no number; their offset moves back only on an explicit rewind.
     3. The retention period of offsets starts when the group's last member leaves, not when the
        offsets were committed. An expired offset stays marked as expired, so that no consumer
        silently rereads everything.
@@ -40,15 +41,23 @@ if TYPE_CHECKING:
     from streambus_broker.coordinators.entries import OffsetUpdate
     from streambus_broker.coordinators.shard import Group
 
-FINISHED_RANGES_MAX = 1000
-"""The maximum number of processed ranges that a commit may list beyond its offset."""
+PARTITION_RANGES = 1000
+"""The number of finished ranges that every partition may have beyond its offset."""
+SHARED_RANGES_MAX = 50_000
+"""The limit on the ranges of all partitions of a group that exceed `PARTITION_RANGES`.
+
+A rebalance stores the ranges of all moved partitions in one batch.
+"""
+_UNNUMBERED_RANGES_MAX = 500
+"""Clients before 0.9 omit any further ranges."""
 LAST_USE_INTERVAL_MS = 60_000
 """How often a group's last-use time is stored while Kafka clients commit unchanged offsets."""
 DELETE_AFTER_RETENTIONS = 12
 """A group with expired offsets is deleted after this many retention periods."""
 _STORED = ClaimResult(ErrorCode.NONE, None)
+_SUPERSEDED = ClaimResult(ErrorCode.CLAIM_LOST, "a later commit of this member is already stored")
 _new_tuple = tuple.__new__  # bypasses the NamedTuple constructor's extra call
-_progress = attrgetter("offset", "leader_epoch", "finished", "metadata")
+_progress = attrgetter("offset", "leader_epoch", "finished", "metadata", "sequence")
 
 
 class CommitResult(NamedTuple):
@@ -81,6 +90,7 @@ def commit(
     if member_id not in group.members:
         raise unknown_member_error(group.name, member_id)
     entries, results = [], []
+    room: int | None = None  # for shared ranges; counted on first use
     for offset in offsets:
         owned = group.claim_of(member_id, offset.epoch)
         if owned is None:
@@ -88,23 +98,53 @@ def commit(
             results.append(ClaimResult(ErrorCode.CLAIM_LOST, lost))
             continue
         partition_id, claim = owned
+        if 0 < offset.sequence < claim.sequence:
+            results.append(_SUPERSEDED)
+            continue
         problem = _problem(offset, end_of(claim, offset.leader_epoch))
+        finished = offset.finished if offset.sequence else _with_omitted(offset, claim)
+        if problem is None and len(finished) > max(PARTITION_RANGES, len(claim.finished)):
+            if room is None:
+                room = SHARED_RANGES_MAX - sum(map(_shared_ranges, group.claims.values()))
+            if (growth := len(finished) - _shared_ranges(claim)) > room:
+                problem = (
+                    f"{len(finished)} finished ranges exceed the group's limit of"
+                    f" {SHARED_RANGES_MAX}: finish earlier records first, or poll fewer at a time"
+                )
+            else:
+                room -= growth
         if problem is not None:
             results.append(ClaimResult(ErrorCode.INVALID_REQUEST, problem))
             continue
         moved = claim._replace(
             offset=offset.offset,
             leader_epoch=offset.leader_epoch,
-            finished=offset.finished,
+            finished=finished,
             committed_ms=now_ms,
             metadata="",
             retention_ms=-1,
+            sequence=max(offset.sequence, claim.sequence),
         )
-        is_stale = offset.offset < claim.offset and not offset.rewinds
+        if offset.sequence:
+            is_stale = offset.sequence <= claim.sequence
+        else:
+            is_stale = offset.offset < claim.offset and not offset.rewinds
         if not is_stale and _progress(moved) != _progress(claim):
             entries.append(Entry(Key(Kind.CLAIM, group.name, partition_id), moved))
         results.append(_STORED)
     return CommitResult(entries, results)
+
+
+def _shared_ranges(claim: ClaimValue) -> int:
+    return len(claim.finished) if len(claim.finished) > PARTITION_RANGES else 0
+
+
+def _with_omitted(offset: ClaimOffset, claim: ClaimValue) -> tuple[tuple[int, int], ...]:
+    """The ranges of an unnumbered commit, and the stored ranges that did not fit into it."""
+    if len(offset.finished) != _UNNUMBERED_RANGES_MAX or offset.rewinds:
+        return offset.finished
+    omitted = (each for each in claim.finished if each[0] > offset.finished[-1].stop)
+    return (*offset.finished, *omitted)
 
 
 def partitions_of(entries: Sequence[Entry]) -> list[int]:
@@ -118,8 +158,8 @@ def _problem(offset: ClaimOffset, end: int | None) -> str | None:
     last = max(offset.offset, offset.finished[-1].stop if offset.finished else 0)
     if end is not None and last > end:
         return f"offset {last} is beyond the end of the log, which is at {end}"
-    if len(offset.finished) > FINISHED_RANGES_MAX:
-        return f"{len(offset.finished)} finished ranges; the maximum is {FINISHED_RANGES_MAX}"
+    if offset.sequence < 0:
+        return f"sequence number {offset.sequence} is below 0"
     previous_end = offset.offset
     for start, stop in offset.finished:
         if not previous_end < start < stop:
@@ -156,7 +196,7 @@ def reset(
     for partition_id, topic, partition, offset in offsets:
         epoch += 1
         claim = _new_tuple(
-            ClaimValue, (topic, partition, NO_MEMBER, epoch, offset, -1, (), now_ms, "", -1)
+            ClaimValue, (topic, partition, NO_MEMBER, epoch, offset, -1, (), now_ms, "", -1, 0)
         )
         entries.append(_new_tuple(Entry, (_new_tuple(Key, (kind, name, partition_id)), claim)))
     return [Entry(group_key(name), value._replace(epoch=epoch)), *entries]
@@ -193,8 +233,10 @@ def store_offsets(
             continue
         else:
             ownership = before[:4]
+        sequence = 0 if before is None else before.sequence
         claim = _new_tuple(
-            ClaimValue, (*ownership, offset, leader_epoch, (), now_ms, metadata, retention_ms)
+            ClaimValue,
+            (*ownership, offset, leader_epoch, (), now_ms, metadata, retention_ms, sequence),
         )
         entries.append(_new_tuple(Entry, (_new_tuple(Key, (kind, name, partition_id)), claim)))
     has_members = group is not None and bool(group.members)

@@ -174,7 +174,7 @@ def join(
             entries.append(Entry(key, claim._replace(owner=NO_MEMBER)))
         elif previous_id != member_id:
             epoch += 1
-            entries.append(Entry(key, claim._replace(owner=member_id, epoch=epoch)))
+            entries.append(Entry(key, claim.assign_to(member_id, epoch)))
     value = value._replace(epoch=epoch, generation=value.generation + 1)
     return [Entry(group_key(group.name), value), *entries]
 
@@ -252,7 +252,7 @@ def upgrade(group: Group, classic: ClassicGroup, catalogue: TopicCatalog) -> lis
             epoch += 1
             partition_id = partitions[number].partition_id
             claim = group.claims.get(partition_id) or ClaimValue(topic, number, owner, epoch)
-            claims[partition_id] = claim._replace(owner=owner, epoch=epoch)
+            claims[partition_id] = claim.assign_to(owner, epoch)
     check_room(group, claims, len(classic.members))
     entries += [Entry(Key(Kind.CLAIM, group.name, part), each) for part, each in claims.items()]
     value = value._replace(
