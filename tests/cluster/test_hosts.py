@@ -144,4 +144,4 @@ def test_a_host_has_one_clock_however_many_brokers_it_runs():
         BrokerRecord(node, 1, b"", b"", "", 0, None, fenced=node in (1, 3, 5), host_id=host)
         for node, _, host in sites("-1 -1 -1 - -2")
     ]
-    assert clock_sources(brokers) == {2, 4, 5}
+    assert clock_sources(brokers) == [[2], [4], [5]]

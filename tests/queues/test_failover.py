@@ -49,7 +49,7 @@ async def test_late_keepalive_response_shortens_no_backoff(world):
     await world.send(1)
     member, node = await world.create(), node_of(world, world.leader())
     jobs, began_ms = await member.fetch(), world.now_ms
-    node.common_time.set_median(began_ms - 800, node.steady_s())
+    node.time.adopt(node.time.report().shifted(-800))
     await member.ack(jobs, RELEASE, 3000)
     assert await member.fetch(wait_ms=5000)
     assert 3000 <= world.now_ms - began_ms < 3100

@@ -2,7 +2,7 @@ from __future__ import annotations
 
 from streambus_broker.config.topics import TopicSettings
 from streambus_broker.log.partition import PartitionLog
-from streambus_broker.log.retention import CLOCK_STEP_MS_MAX, Expiry, RetentionClock, find_expired
+from streambus_broker.log.retention import Expiry, find_expired
 
 
 def log_of(size_bytes: int, **settings: object) -> PartitionLog:
@@ -33,22 +33,3 @@ def test_only_size_applies_if_the_time_is_unknown() -> None:
     assert find_expired(log_of(1000, retention_ms=60), None) is None
     log = log_of(1000, retention_ms=60, retention_bytes=300)
     assert find_expired(log, None) == Expiry(None, 700)
-
-
-YEAR_MS = 365 * 86_400_000
-
-
-def test_forward_clock_jump_is_not_trusted() -> None:
-    clock = RetentionClock(1_000_000, 0)
-    assert clock.now_ms(1_000_060, 60) == 1_000_060
-    assert clock.now_ms(1_000_060 + YEAR_MS, 60) == 1_000_060
-    assert clock.now_ms(1_000_100 + YEAR_MS, 100) == 1_000_100
-    assert clock.now_ms(1_000_200, 200) == 1_000_200
-    edge_ms = 1_000_200 + CLOCK_STEP_MS_MAX
-    assert clock.now_ms(edge_ms, 200) == edge_ms
-
-
-def test_clock_that_was_set_back_is_trusted_once_corrected() -> None:
-    clock = RetentionClock(1_000_000 + YEAR_MS, 0)
-    assert clock.now_ms(1_000_060, 60) == 1_000_060
-    assert clock.now_ms(1_000_100 + YEAR_MS, 100) == 1_000_100 + YEAR_MS

@@ -1,96 +1,307 @@
-"""The time that a majority of brokers agrees on, so that one wrong clock deletes nothing. Pure.
+"""The broker's time of day, such that one wrong clock deletes nothing. Its clocks are injected.
 
-A broker cannot detect by itself that its clock was already wrong at startup. So every keepalive
-carries its broker's time, and the response carries the median of all hosts' times. Time-based
-retention uses the earlier of the local time and the median, and deletes nothing until the first
-response has arrived.
+The time is a range. Code stamps data with `ClusterClock.latest_ms`, and expires data by
+`ClusterClock.earliest_ms`, so doubt only keeps data for longer. Due times use the best estimate,
+`ClusterClock.now_ms`. Timeouts, sessions and leases use the monotonic clock instead.
 
-Each reported time is stored as an offset from the local monotonic clock, so it keeps advancing
-between keepalives. Network delay can only make a reported clock lag behind.
+1. The monotonic clock reveals a jump of the wall clock. The broker's range then includes the times
+   with and without the jump, until the jump is undone, is confirmed by other hosts, or has lasted.
+2. Each keepalive carries that range, and its response the range that a majority of hosts supports.
+   Without such a majority, as between two hosts, the range includes both sides.
+
+Ranges are kept as offsets from the monotonic clock, so they advance between keepalives. Network
+delay can only make a reported clock lag behind.
 """
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from streambus_protocol import NamedTuple
+
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Callable, Iterable, Sequence
 
     from streambus_broker.controller.brokers import BrokerRecord
 
 UNKNOWN_MS = -1
-_TIE_MS = 60 * 60 * 1000
+TOLERANCE_MS = 5_000
+"""Two times agree if they differ by no more than this."""
+SETTLE_MS_MIN, SETTLE_MS_MAX = 5 * 60_000, 60 * 60_000
+"""A jump is adopted once it has lasted for its own size, within these limits."""
+_FOLLOW_BACK_MS = 2 * 60_000
+"""The estimate follows a jump back sooner: if that was a correction, jobs are delivered early."""
+_DOWNTIME_MS_MAX = 30 * 60_000
+"""A longer gap between two runs may be a jump."""
+_SKEW_MS = 2 * TOLERANCE_MS
+_SLEW_RATIO_MAX = 0.1  # NTP daemons also correct a clock by changing its rate
+_CACHE_MS = 100
 
 
-def clock_sources(brokers: Iterable[BrokerRecord]) -> set[int]:
-    """One broker of each host, a live one if possible: the brokers of a host share its clock."""
-    live_last = sorted(brokers, key=lambda each: not each.fenced)
-    return set({each.host_id or each.broker_id: each.broker_id for each in live_last}.values())
+class TimeRange(NamedTuple):
+    """The plausible times at one moment.
+
+    Attributes:
+        time_ms: The best estimate.
+        earliest_ms: The earliest plausible time.
+        latest_ms: The latest plausible time.
+        is_confirmed: Whether several hosts support the range.
+    """
+
+    time_ms: int
+    earliest_ms: int
+    latest_ms: int
+    is_confirmed: bool = False
+
+    @property
+    def width_ms(self) -> int:
+        """The distance between the earliest and the latest time."""
+        return self.latest_ms - self.earliest_ms
+
+    def shifted(self, by_ms: int) -> TimeRange:
+        """This range, ``by_ms`` later."""
+        time_ms, earliest_ms, latest_ms, is_confirmed = self
+        return TimeRange(time_ms + by_ms, earliest_ms + by_ms, latest_ms + by_ms, is_confirmed)
+
+    def is_near(self, time_ms: int) -> bool:
+        """Whether a time agrees with any time in this range."""
+        return self.earliest_ms - TOLERANCE_MS <= time_ms <= self.latest_ms + TOLERANCE_MS
+
+
+NO_TIME = TimeRange(UNKNOWN_MS, UNKNOWN_MS, UNKNOWN_MS)
+
+
+def clock_sources(brokers: Iterable[BrokerRecord]) -> list[list[int]]:
+    """The brokers of each host, which share its clock; only the live ones if it has any."""
+    hosts: dict[str | int, list[BrokerRecord]] = {}
+    for each in brokers:
+        hosts.setdefault(each.host_id or each.broker_id, []).append(each)
+    return [
+        [each.broker_id for each in host if not each.fenced] or [each.broker_id for each in host]
+        for host in hosts.values()
+    ]
+
+
+def agree(hosts: Sequence[TimeRange], previous: TimeRange | None) -> TimeRange:
+    """Combine the hosts' ranges into one that includes the true time, even if one host is wrong.
+
+    If the hosts are split in halves, a confirmed ``previous`` result decides between them.
+    """
+    lower, upper = (len(hosts) - 1) // 2, len(hosts) // 2
+    first_ms = sorted(each.earliest_ms for each in hosts)[upper]
+    last_ms = sorted(each.latest_ms for each in hosts)[lower]
+    gap_ms = first_ms - last_ms  # positive if no time is in a majority of the ranges
+    # After a small gap, `previous` may have followed a clock that is drifting away.
+    if gap_ms > _SKEW_MS and previous is not None and previous.is_confirmed:
+        near = [each for each in (first_ms, last_ms) if previous.is_near(each)]
+        if len(near) == 1:
+            return TimeRange(near[0], near[0], near[0], is_confirmed=True)
+    earliest_ms, latest_ms = sorted((first_ms, last_ms))
+    time_ms = min(max(sorted(each.time_ms for each in hosts)[lower], earliest_ms), latest_ms)
+    return TimeRange(time_ms, earliest_ms, latest_ms, len(hosts) > 1 and gap_ms <= TOLERANCE_MS)
+
+
+def _union(ranges: Sequence[TimeRange]) -> TimeRange:
+    """Cover all ranges. The widest gives the estimate: a new process has missed earlier jumps."""
+    if len(ranges) == 1:
+        return ranges[0]
+    return TimeRange(
+        max(ranges, key=lambda each: each.width_ms).time_ms,
+        min(each.earliest_ms for each in ranges),
+        max(each.latest_ms for each in ranges),
+    )
 
 
 class ClusterClock:
-    """Tracks the median of the brokers' wall clocks.
+    """One broker's view of the time, in milliseconds since 1970.
 
-    Wall-clock times are milliseconds since 1970. Monotonic times are seconds.
+    Args:
+        wall_ms: The wall clock.
+        steady_s: The monotonic clock.
+        unmocked_ms: Returns the real time while a test mocks the wall clock, and otherwise None.
     """
 
-    __slots__ = ("_median_offset_ms", "_offsets_ms")
+    def __init__(
+        self,
+        wall_ms: Callable[[], int],
+        steady_s: Callable[[], float],
+        unmocked_ms: Callable[[], int | None] = lambda: None,
+    ) -> None:
+        self._wall_ms = wall_ms
+        self._steady_s = steady_s
+        self._unmocked_ms = unmocked_ms
+        self._read_at_ms = self._jumped_at_ms = self._held_until_ms = self._steady_ms()
+        self._wall_offset_ms = (unmocked_ms() or wall_ms()) - self._read_at_ms
+        self._jump_ms = 0  # the sum of the jumps that are not adopted yet
+        self._agreed: TimeRange | None = None
+        self._reports: dict[int, TimeRange] = {}
+        self._cached: tuple[int, int] | None = None  # a wall-clock time, and `latest_ms` then
 
-    def __init__(self) -> None:
-        self._offsets_ms: dict[int, int] = {}
-        self._median_offset_ms: int | None = None
+    # --- decisions -----------------------------------------------------------------------------
 
-    # --- the controller ------------------------------------------------------------------------
+    def latest_ms(self) -> int:
+        """The latest plausible time: the stamp for anything that expires by its age."""
+        wall_ms, cached = self._unmocked_ms() or self._wall_ms(), self._cached
+        if cached is not None and 0 <= wall_ms - cached[0] < _CACHE_MS:
+            return cached[1] + wall_ms - cached[0]
+        latest_ms = self._plausible().latest_ms
+        self._cached = self._wall_offset_ms + self._read_at_ms, latest_ms
+        return latest_ms
 
-    def observe(self, broker_id: int, reported_ms: int, now_s: float) -> None:
-        """Record the wall-clock time that a broker reports; it may be this broker."""
-        if reported_ms >= 0:
-            self._offsets_ms[broker_id] = reported_ms - int(now_s * 1000)
+    def earliest_ms(self) -> int | None:
+        """The earliest plausible time, by which data expires; None while nothing may expire."""
+        if self._agreed is None or self._unmocked_ms() is not None:
+            return None
+        if self._steady_ms() < self._held_until_ms and not self._agreed.is_confirmed:
+            return None
+        return self._plausible().earliest_ms
 
-    def median_ms(self, brokers: set[int], now_s: float) -> int:
-        """Return the lower median of the brokers' clocks.
+    def now_ms(self) -> int:
+        """The best estimate: the time at which a delay begins, or for reports."""
+        return self.mocked_ms() or self._plausible().time_ms
 
-        The result is UNKNOWN_MS until a majority has reported. Even if half of the clocks run
-        ahead, the result is not later than the true time. While a missing report could decide
-        between the two middle clocks, the one closer to the previous median counts.
+    def due_ms(self) -> int:
+        """The time up to which delays have ended; negative until `is_checked`.
+
+        Unlike `now_ms`, it never uses a local clock that is slightly ahead.
         """
-        known = self._reported(brokers)
-        if 2 * len(known) <= len(brokers):
-            return UNKNOWN_MS
-        lower, upper = known[(len(known) - 1) // 2], known[len(known) // 2]
-        previous = self._median_offset_ms if len(known) < len(brokers) else None
-        is_upper_closer = previous is not None and upper - previous < previous - lower
-        return (upper if is_upper_closer else lower) + int(now_s * 1000)
+        if self._agreed is None:
+            return self.mocked_ms() or UNKNOWN_MS
+        return self.mocked_ms() or self._agreed.time_ms + self._steady_ms() - 1  # for rounding
 
-    def is_tied(self, brokers: set[int]) -> bool:
-        """Whether half of the reported clocks are over an hour behind the rest.
+    def arrival_ms(self) -> int:
+        """Like `latest_ms`, for records: their producers may follow a mocked clock."""
+        if self._unmocked_ms() is None:
+            return self.latest_ms()
+        return max(self._wall_ms(), self.latest_ms())
 
-        The median may then be too far in the past to measure the age of new records from.
+    def mocked_ms(self) -> int | None:
+        """The wall clock while a test mocks it; otherwise None."""
+        return None if self._unmocked_ms() is None else self._wall_ms()
+
+    def is_checked(self) -> bool:
+        """Whether the controller has reported the cluster's time."""
+        return self._agreed is not None
+
+    def problem(self) -> str | None:
+        """Describe a skew for operators; None if there is none."""
+        self._read()
+        if (agreed := self._agreed) is None:
+            return None
+        skew_ms = self._wall_offset_ms - agreed.time_ms
+        if agreed.is_confirmed and agreed.width_ms <= _SKEW_MS < abs(skew_ms):
+            side = "ahead of" if skew_ms > 0 else "behind"
+            return f"its clock is {abs(skew_ms) / 1000:,.0f} s {side} the cluster's, and is ignored"
+        if self._jump_ms:
+            side = "forward" if self._jump_ms > 0 else "back"
+            return (
+                f"its clock jumped {side} by {abs(self._jump_ms) / 1000:,.0f} s; the new time is"
+                f" adopted in {(self._settles_at_ms() - self._read_at_ms) // 1000} s"
+            )
+        if agreed.width_ms > _SKEW_MS:
+            return f"clocks differ by {agreed.width_ms / 1000:,.0f} s, and no majority decides"
+        return None
+
+    # --- restarts ------------------------------------------------------------------------------
+
+    def certain_ms(self) -> int | None:
+        """The time to store for `resume_from`; None while it is in doubt."""
+        return self.earliest_ms() if self._plausible().width_ms <= _SKEW_MS else None
+
+    def resume_from(self, stored_ms: int) -> None:
+        """Compare the clock at the start with a time of the broker's previous run."""
+        gap_ms = self._wall_offset_ms + self._read_at_ms - stored_ms
+        if gap_ms < -TOLERANCE_MS:
+            self._jump_ms, self._jumped_at_ms = gap_ms, self._read_at_ms - _FOLLOW_BACK_MS
+        elif gap_ms > _DOWNTIME_MS_MAX:
+            self._held_until_ms = self._read_at_ms + SETTLE_MS_MIN
+        self._cached = None
+
+    # --- keepalives ----------------------------------------------------------------------------
+
+    def report(self) -> TimeRange:
+        """The range of this broker's own clock, for the controller."""
+        return self._read().shifted(self._read_at_ms)
+
+    def observe(self, broker_id: int, report: TimeRange) -> None:
+        """As the controller, record a broker's `report`; it may be this broker."""
+        if (offsets := self._to_offsets(report)) is not None:
+            self._reports[broker_id] = offsets
+
+    def decide(self, sources: Sequence[Sequence[int]]) -> TimeRange:
+        """As the controller, adopt and return the time of the `clock_sources`.
+
+        The result is `NO_TIME` until a majority has reported. It omits an estimate that is only the
+        earliest of distant times, because brokers up to 0.8.0 would stamp records with it.
         """
-        known = self._reported(brokers)
-        return bool(known) and known[len(known) // 2] - known[(len(known) - 1) // 2] > _TIE_MS
-
-    def _reported(self, brokers: set[int]) -> list[int]:
-        return sorted(self._offsets_ms[each] for each in brokers if each in self._offsets_ms)
+        reports = ([self._reports[e] for e in host if e in self._reports] for host in sources)
+        hosts = [_union(each) for each in reports if each]
+        if 2 * len(hosts) <= len(sources):
+            return NO_TIME
+        self._agreed, self._cached = agree(hosts, self._agreed), None
+        result = self._agreed.shifted(self._steady_ms())
+        is_guess = result.time_ms == result.earliest_ms and result.width_ms > SETTLE_MS_MAX
+        return result._replace(time_ms=UNKNOWN_MS) if is_guess else result
 
     def on_step_down(self) -> None:
-        """Reset the controller's state when this broker steps down."""
-        self._offsets_ms.clear()
+        """Forget the reports, because this broker is no longer the controller."""
+        self._reports.clear()
 
-    # --- every broker --------------------------------------------------------------------------
+    def adopt(self, decided: TimeRange) -> None:
+        """Adopt the result of the controller's `decide`."""
+        self._agreed, self._cached = self._to_offsets(decided) or self._agreed, None
 
-    def set_median(self, agreed_ms: int, now_s: float) -> None:
-        """Record the agreed time from the controller, unless it is UNKNOWN_MS."""
-        if agreed_ms >= 0:
-            self._median_offset_ms = agreed_ms - int(now_s * 1000)
+    def _to_offsets(self, received: TimeRange) -> TimeRange | None:
+        time_ms = max(received.time_ms, received.earliest_ms)
+        if time_ms < 0:
+            return None
+        if received.latest_ms < 0:  # brokers up to 0.8.0 send no range
+            received = TimeRange(time_ms, time_ms, time_ms)
+        return TimeRange(time_ms, *received[1:]).shifted(-self._steady_ms())
 
-    def now_ms(self, now_s: float) -> int | None:
-        """The cluster's median wall-clock time; None until the controller has reported it."""
-        return (
-            None if self._median_offset_ms is None else self._median_offset_ms + int(now_s * 1000)
+    # --- the local clock -----------------------------------------------------------------------
+
+    def _plausible(self) -> TimeRange:
+        """The cluster's range, widened by the local one unless other hosts contradict that."""
+        own = self._read()
+        agreed = self._agreed or own
+        is_outvoted = not (agreed.is_near(own.earliest_ms) and agreed.is_near(own.latest_ms))
+        if agreed.is_confirmed and is_outvoted:
+            own = agreed
+        # The cluster's time lags by the delay of a keepalive, which would shorten a backoff.
+        is_fresher = 0 < own.time_ms - agreed.time_ms <= TOLERANCE_MS
+        return TimeRange(
+            self._read_at_ms + (own.time_ms if is_fresher else agreed.time_ms),
+            self._read_at_ms + min(own.earliest_ms, agreed.earliest_ms),
+            self._read_at_ms + max(own.latest_ms, agreed.latest_ms),
         )
 
-    def clamp_to_median(self, own_ms: int, now_s: float) -> int | None:
-        """The earlier of the local and the cluster's median time; None without a median."""
-        common_ms = self.now_ms(now_s)
-        return None if common_ms is None else min(own_ms, common_ms)
+    def _read(self) -> TimeRange:
+        """Read both clocks, detect and adopt jumps, and return the local range as offsets."""
+        at_ms = self._steady_ms()
+        offset_ms = (self._unmocked_ms() or self._wall_ms()) - at_ms
+        step_ms = offset_ms - self._wall_offset_ms
+        if abs(step_ms) > TOLERANCE_MS + (at_ms - self._read_at_ms) * _SLEW_RATIO_MAX:
+            self._jump_ms, self._jumped_at_ms = self._jump_ms + step_ms, at_ms
+        self._wall_offset_ms, self._read_at_ms, self._cached = offset_ms, at_ms, None
+        if self._jump_ms and self._is_jump_over():
+            self._jump_ms = 0
+        former_ms = offset_ms - self._jump_ms
+        earliest_ms, latest_ms = min(former_ms, offset_ms), max(former_ms, offset_ms)
+        is_recent = at_ms - self._jumped_at_ms < _FOLLOW_BACK_MS
+        return TimeRange(former_ms if is_recent else earliest_ms, earliest_ms, latest_ms)
+
+    def _is_jump_over(self) -> bool:
+        if abs(self._jump_ms) <= TOLERANCE_MS:
+            return True
+        if (agreed := self._agreed) is None:
+            return False
+        if agreed.is_confirmed and agreed.width_ms <= TOLERANCE_MS:
+            return agreed.is_near(self._wall_offset_ms)
+        return self._read_at_ms >= self._settles_at_ms()
+
+    def _settles_at_ms(self) -> int:
+        return self._jumped_at_ms + min(max(abs(self._jump_ms), SETTLE_MS_MIN), SETTLE_MS_MAX)
+
+    def _steady_ms(self) -> int:
+        return int(self._steady_s() * 1000)

@@ -10,7 +10,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from streambus_broker.controller import commands as c
-from streambus_broker.controller.common_time import UNKNOWN_MS, clock_sources
+from streambus_broker.controller.common_time import TimeRange, clock_sources
 from streambus_broker.controller.connectivity import avoided_leaders
 from streambus_broker.controller.failure_detector import FailureDetector
 from streambus_broker.controller.lease import ControllerLease
@@ -85,7 +85,7 @@ class ControllerService:
         self._predecessor: tuple[int | None, int] = (None, 0)
         self._silent_since_s: dict[int, float] = {}
         self._dead_epochs: dict[int, int] = {}  # by broker: the epoch in which it died
-        self._clock_sources: tuple[int, set[int]] = (-1, set())  # with their metadata index
+        self._clock_sources: tuple[int, list[list[int]]] = (-1, [])  # with their metadata index
         self._wakeup = asyncio.Event()
 
     def check_now(self) -> None:
@@ -99,7 +99,7 @@ class ControllerService:
 
     async def confirm_leadership(self) -> float | None:
         """Return when a majority last confirmed this controller; None without confirmation."""
-        node, quorum = self._node, self._quorum
+        quorum = self._quorum
         try:
             term = quorum.term
             confirmed_s = await self._leadership_confirmed_s(term)
@@ -107,7 +107,7 @@ class ControllerService:
             return None
         if not quorum.is_controller or quorum.term != term:
             return None
-        node.common_time.set_median(self._common_time_ms(), node.steady_s())
+        self._decide_time()
         self._confirmed_term = term
         self.leadership.confirm(confirmed_s)
         return confirmed_s
@@ -147,7 +147,8 @@ class ControllerService:
         except RefusedError as error:
             return KeepaliveResponse(error.code, error.detail)
         now_s = node.steady_s()
-        node.common_time.observe(request.broker_id, request.time_ms, now_s)
+        report = TimeRange(request.time_ms, request.earliest_ms, request.latest_ms)
+        node.time.observe(request.broker_id, report)
         # A broker that is being fenced gets no lease, even before the metadata shows the fencing:
         # other leaders are elected as soon as it does.
         is_alive = self.failure_detector.record_keepalive(request.broker_id, now_s)
@@ -156,16 +157,16 @@ class ControllerService:
             grant_s = 0.0
         self.partial_failures.record(request.broker_id, request.sync_ms, request.unreachable)
         wants_sync = self.partial_failures.wants_syncs
-        return KeepaliveResponse(0, None, int(grant_s * 1000), self._common_time_ms(), wants_sync)
+        time = self._decide_time()
+        return KeepaliveResponse(0, None, int(grant_s * 1000), time.time_ms, wants_sync, *time[1:])
 
-    def _common_time_ms(self) -> int:
-        """Return the median wall-clock time of all hosts, as seen by the controller."""
-        node, now_s = self._node, self._node.steady_s()
-        node.common_time.observe(node.config.node_id, node.local_time_ms(), now_s)
+    def _decide_time(self) -> TimeRange:
+        """Decide the cluster's time from the clocks of all hosts."""
+        node = self._node
+        node.time.observe(node.config.node_id, node.time.report())
         if self._clock_sources[0] != node.state.index:
             self._clock_sources = node.state.index, clock_sources(node.state.brokers.values())
-        time, brokers = node.common_time, self._clock_sources[1]
-        return UNKNOWN_MS if time.is_tied(brokers) else time.median_ms(brokers, now_s)
+        return node.time.decide(self._clock_sources[1])
 
     def on_broker_down(self, broker_id: int) -> None:
         """Suspect a broker whose connection broke and whose address refuses connections."""
@@ -235,7 +236,7 @@ class ControllerService:
             self._predecessor = (None, 0)
             self.failure_detector.clear()
             self._upgrade_finalizer.reset()
-            self._node.common_time.on_step_down()
+            self._node.time.on_step_down()
             self.leadership.on_step_down()
 
     def _suspect_on_election(self, now_s: float) -> None:

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING
 
 from streambus_broker.config.features import Feature
 from streambus_broker.controller import commands as c
+from streambus_broker.controller.common_time import TimeRange
 from streambus_broker.controller.describe import ACTIVE_STATES
 from streambus_broker.controller.lease import CONTROLLER_LEASE_FRACTION, Lease
 from streambus_broker.errors import BrokerError, RefusedError, UncertainError
@@ -348,9 +349,10 @@ class Registration:
         if link is None:
             await self._check_if_isolated()
             return
+        time = node.time.report()
         request = KeepaliveRequest(
-            me.broker_id, me.epoch, me.incarnation, node.state.index, node.local_time_ms(),
-            *self._control.partial_failures.own_report(),
+            me.broker_id, me.epoch, me.incarnation, node.state.index, time.time_ms,
+            *self._control.partial_failures.own_report(), time.earliest_ms, time.latest_ms,
         )  # fmt: skip
         requested_s = node.steady_s()
         try:
@@ -363,7 +365,8 @@ class Registration:
         if response.wants_sync:
             self._control.partial_failures.time_a_sync()
         if not response.error and node.registration is me:
-            node.common_time.set_median(response.time_ms, node.steady_s())
+            bounds = response.earliest_ms, response.latest_ms
+            node.time.adopt(TimeRange(response.time_ms, *bounds, response.is_time_confirmed))
             has_lease = response.lease_ms >= 0  # an older controller sends no lease duration
             lease_s = min(response.lease_ms / 1000 if has_lease else math.inf, self._lease_s_max)
             # Ignore the grant if this broker has become the controller meanwhile: its successor

@@ -2,8 +2,7 @@
 
 Retention uses the running maximum of timestamps. So a batch with an old timestamp is not deleted
 from the middle of the log. A batch with a timestamp in the future delays the deletion of later
-batches, but not of earlier batches. A clock that jumps forward by more than the allowed step
-deletes nothing: see `RetentionClock`.
+batches, but not of earlier batches.
 """
 
 from __future__ import annotations
@@ -14,9 +13,6 @@ from streambus_protocol import NamedTuple
 
 if TYPE_CHECKING:
     from streambus_broker.log.partition import PartitionLog
-
-CLOCK_STEP_MS_MAX = 10 * 60 * 1000
-"""The largest drift between wall clock and monotonic clock that does not count as a jump."""
 
 
 class Expiry(NamedTuple):
@@ -52,45 +48,3 @@ def find_expired(log: PartitionLog, now_ms: int | None) -> Expiry | None:
     if before_timestamp_ms is None and excess_bytes is None:
         return None
     return Expiry(before_timestamp_ms, excess_bytes)
-
-
-class RetentionClock:
-    """The clock for retention, protected against jumps of the wall clock.
-
-    This clock follows the wall clock as long as the wall clock and the monotonic clock advance
-    together. If the wall clock jumps forward, this clock ignores the jump and advances with the
-    monotonic clock. If the wall clock jumps back, this clock follows it until the wall clock is
-    corrected, because an earlier time deletes nothing early.
-
-    The wall-clock reading at startup is provisional until a majority of brokers confirms it, or
-    confirms a corrected wall clock instead. Otherwise a later jump to the same wrong time would be
-    trusted.
-
-    Args:
-        wall_ms: The wall clock's reading, which cannot be verified at the start.
-        monotonic_ms: The monotonic clock's reading.
-    """
-
-    __slots__ = ("_is_confirmed", "_monotonic_ms", "_wall_ms")
-
-    def __init__(self, wall_ms: int, monotonic_ms: int) -> None:
-        self._wall_ms = wall_ms
-        self._monotonic_ms = monotonic_ms
-        self._is_confirmed = False
-
-    def now_ms(self, wall_ms: int, monotonic_ms: int, agreed_ms: int | None = None) -> int:
-        """Return the current time for retention decisions.
-
-        It is derived from the wall clock, the monotonic clock and, if known, the time that a
-        majority of brokers agrees on.
-        """
-        expected_ms = self._wall_ms + (monotonic_ms - self._monotonic_ms)
-        if not self._is_confirmed and agreed_ms is not None:
-            if abs(expected_ms - agreed_ms) <= CLOCK_STEP_MS_MAX:
-                self._is_confirmed = True
-            elif abs(wall_ms - agreed_ms) <= CLOCK_STEP_MS_MAX:
-                self._is_confirmed, expected_ms = True, wall_ms
-        if abs(wall_ms - expected_ms) > CLOCK_STEP_MS_MAX:
-            return min(wall_ms, expected_ms)
-        self._wall_ms, self._monotonic_ms = wall_ms, monotonic_ms
-        return wall_ms

@@ -45,7 +45,6 @@ from streambus_broker.log.keys import (
 )
 from streambus_broker.log.partition import PartitionLog
 from streambus_broker.log.producers import ProducerLimits, ProducerStates
-from streambus_broker.log.retention import RetentionClock
 from streambus_broker.partitions.backlog import SLICE_PARTITIONS, Backlog
 from streambus_broker.partitions.consumer_sessions import SessionCache
 from streambus_broker.partitions.disk_guard import DiskGuard
@@ -148,7 +147,8 @@ class Node:
         leads_until_s: When this broker's lease ends, on the clock of `steady_s`.
         steady_s: The monotonic clock.
         session_clock: Times the sessions, locks and transactions of clients.
-        common_time: The wall-clock time that a majority of brokers agrees on.
+        time: The time of day for stamps, expiry and due times.
+        clock_ms: The unchecked wall clock, for certificates, tokens and display.
         fetch_sessions: The fetch sessions of this broker's followers.
         fetchers: The tasks that replicate from other leaders.
         replica_throttles: The throttles for the replicas that topics list.
@@ -189,7 +189,6 @@ class Node:
         self.store = store
         self.server = server
         self.clock_ms = environment.clock_ms
-        self.unmocked_ms = environment.unmocked_ms
         self.steady_s = environment.steady_s or self.loop.time
         self.restart = environment.restart
         self.random = environment.random
@@ -225,11 +224,12 @@ class Node:
         self.closing = self.rewind_failed = False
         self.session_clock = SessionClock(self.loop, lambda: self.closing)
         self.leads_until_s = NEVER_S
-        self.common_time = ClusterClock()
+        self.time = ClusterClock(self.clock_ms, self.steady_s, environment.unmocked_ms)
+        self.local_time_ms, self.retention_now_ms = self.time.latest_ms, self.time.earliest_ms
+        self.arrival_ms = self.time.arrival_ms
         self.changed_count = 0
         self.replica_throttles = ReplicaThrottles(state, config.node_id)
         self.retention_deleted_bytes = self.compaction_removed_bytes = 0
-        self._retention_clock = RetentionClock(self._real_ms(), int(self.steady_s() * 1000))
         self.settings = settings
         self._subscribers = subscribers
         self.backlog = Backlog()
@@ -280,28 +280,6 @@ class Node:
         Checked for every request: the process may have been paused since the previous one.
         """
         return self.leads_until_s != math.inf and self.steady_s() >= self.leads_until_s
-
-    def _real_ms(self) -> int:
-        return self.unmocked_ms() or self.clock_ms()
-
-    def local_time_ms(self) -> int:
-        """Return this broker's wall-clock time, ignoring implausible jumps of the clock."""
-        now_s = self.steady_s()
-        agreed_ms = self.common_time.now_ms(now_s)
-        return self._retention_clock.now_ms(self._real_ms(), int(now_s * 1000), agreed_ms)
-
-    def arrival_ms(self) -> int:
-        """Return the arrival time from which the age of new records is measured.
-
-        This is the later of the local time and the time that a majority of brokers agrees on.
-        """
-        return max(self.clock_ms(), self.common_time.now_ms(self.steady_s()) or 0)
-
-    def retention_now_ms(self) -> int | None:
-        """Return the current time for retention, capped at the time most brokers agree on."""
-        if self.unmocked_ms() is not None:  # timestamps say nothing about the age of records
-            return None
-        return self.common_time.clamp_to_median(self.local_time_ms(), self.steady_s())
 
     def is_tiered(self, log: PartitionLog) -> bool:
         """Whether a log has remote records, or may get some at any time."""
@@ -492,8 +470,8 @@ class Node:
             leads=False,
             remote=self.state.remote_logs.get(record.partition_id),
             producers=ProducerStates(self.producer_limits),
-            clock_ms=self.arrival_ms,
-            is_clock_checked=lambda: self.common_time.now_ms(self.steady_s()) is not None,
+            clock_ms=self.time.arrival_ms,
+            is_clock_checked=self.time.is_checked,
         )
         stored = ReplicaLog(log, self.store)
         if self._ids_on_disk is None:

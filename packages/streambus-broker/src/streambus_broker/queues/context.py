@@ -14,8 +14,6 @@ if TYPE_CHECKING:
     from streambus_broker.queues.batches import BatchCache
     from streambus_broker.queues.state_store import StateStore
 
-_LAG_MS_MAX = 5_000
-
 
 @dataclass(slots=True, eq=False, repr=False)
 class QueueContext:
@@ -40,19 +38,9 @@ class QueueContext:
     add_to_transaction: AddToTransaction
 
     def now_ms(self) -> int:
-        """The time that most brokers agree on, so that one wrong clock delivers nothing early.
-
-        It is negative until the controller has reported it. Rounding may have added a millisecond.
-        """
-        if self.node.unmocked_ms() is not None:  # producers compute delays from the mocked time
-            return self.node.clock_ms()
-        return (self.node.common_time.now_ms(self.node.steady_s()) or 0) - 1
+        """The time up to which jobs are due; negative until the controller has reported it."""
+        return self.node.time.due_ms()
 
     def failure_time_ms(self) -> int:
-        """The time at which a backoff starts.
-
-        `now_ms` lags by the delay of the last keepalive, and would shorten the backoff when it
-        catches up. So the local clock counts, unless it is too far ahead to be right.
-        """
-        agreed_ms, local_ms = self.now_ms(), self.node.clock_ms()
-        return local_ms if 0 < local_ms - agreed_ms <= _LAG_MS_MAX else agreed_ms
+        """The time at which a backoff starts."""
+        return self.node.time.now_ms()

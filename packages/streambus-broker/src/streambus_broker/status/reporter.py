@@ -76,7 +76,7 @@ class StatusReporter:
         """Sample the conditions that count only if they last; a periodic job."""
         node = self._node
         self.stalls.check()
-        steps = self._queue_monitor.check(self._queues(), node.loop.time(), node.clock_ms())
+        steps = self._queue_monitor.check(self._queues(), node.loop.time(), node.time.now_ms())
         return TimeSlice(node.server, node.steady_s).start(steps)
 
     def health(self) -> HealthResponse:
@@ -142,6 +142,8 @@ class StatusReporter:
             yield "slow_disk", self._quorum.slow_sync
         if credentials is not None and (expiry := credentials.problem(node.clock_ms())):
             yield "certificate_expiring", expiry
+        if skew := node.time.problem():
+            yield "clock_skew", skew
         membership, node_id = self._quorum.membership, NodeId(node.config.node_id)
         is_replaced = membership.storage_of(node_id) not in (None, self._quorum.storage_id)
         if is_replaced and membership.is_voter(node_id):

@@ -259,6 +259,12 @@ KINDS = {
         " `streambus cluster upgrade --finalize`.",
         is_warning=True,
     ),
+    "clock_skew": Kind(
+        "{brokers} reports clock skew: {detail}",
+        "Check NTP on every host, and correct a wrong clock; no restart is needed. While the time"
+        " is in doubt, data expires late.",
+        is_warning=True,
+    ),
     "single_broker": Kind(
         "a single broker has no redundancy",
         "To survive its loss, start two more with `streambus serve --join`.",

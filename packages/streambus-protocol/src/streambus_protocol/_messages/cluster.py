@@ -361,6 +361,7 @@ class KeepaliveRequest(NamedTuple):
     ``time_ms``: the broker's time, in milliseconds since 1970; -1 if not reported.
     ``sync_ms``: the duration of its current or latest disk sync; 0 without a recent sync.
     ``unreachable``: the brokers that it cannot connect to.
+    ``earliest_ms`` and ``latest_ms``: the range of its plausible times, wide after a clock jump.
     """
 
     broker_id: Int32
@@ -370,6 +371,8 @@ class KeepaliveRequest(NamedTuple):
     time_ms: Annotated[Int64, Since(2)] = -1
     sync_ms: Annotated[Int32, Since(3)] = 0
     unreachable: Annotated[tuple[Int32, ...], Since(3)] = ()
+    earliest_ms: Annotated[Int64, Since(4)] = -1
+    latest_ms: Annotated[Int64, Since(4)] = -1
 
 
 class KeepaliveResponse(NamedTuple):
@@ -378,6 +381,8 @@ class KeepaliveResponse(NamedTuple):
     ``lease_ms``: for how long after it sent the request the broker may act as a leader. The value
     -1 means that the broker uses its maximum lease duration. ``time_ms``: the time according to a
     majority of brokers; -1 if that is not known. ``wants_sync``: an idle broker should time a sync.
+    ``earliest_ms`` and ``latest_ms``: the range of the cluster's plausible times; -1 if unknown.
+    ``is_time_confirmed``: several hosts support that range.
     """
 
     error: UInt16
@@ -385,6 +390,9 @@ class KeepaliveResponse(NamedTuple):
     lease_ms: Annotated[Int32, Since(1)] = -1
     time_ms: Annotated[Int64, Since(2)] = -1
     wants_sync: Annotated[bool, Since(3)] = False
+    earliest_ms: Annotated[Int64, Since(4)] = -1
+    latest_ms: Annotated[Int64, Since(4)] = -1
+    is_time_confirmed: Annotated[bool, Since(4)] = False
 
 
 class RaftMessagesRequest(NamedTuple):
