@@ -27,9 +27,9 @@ class Handler(BaseHTTPRequestHandler):
         for name, value in {"content-length": len(body), **usual, **headers}.items():
             self.send_header(name, value)
         self.end_headers()
-        self.wfile.write(body.encode())
+        self.wfile.write(b"" if self.command == "HEAD" else body.encode())
 
-    do_GET = do_PUT = do_POST = do_DELETE = respond  # noqa: N815 - the names that the server calls
+    do_GET = do_HEAD = do_PUT = do_POST = do_DELETE = respond  # noqa: N815 - the names that the server calls
 
 
 def ok(body=""):
@@ -71,6 +71,20 @@ def test_a_refusal_has_the_stores_reason_and_no_token(server, status, code, kind
     for request in (store.read("a"), store.create("a", b""), store.names("a"), store.delete(["a"])):
         with pytest.raises(kind, match=rf"{URL}/a: {code}: a & b \(HTTP {status}\)$") as caught:
             asyncio.run(request)
+        assert caught.type is kind
+
+
+@pytest.mark.parametrize(
+    ("status", "code"),
+    [(409, "InvalidBucketState"), (409, "ContainerDisabled"), (412, "PreconditionFailed")],
+)
+def test_a_conflict_means_that_the_object_exists_only_if_it_is_found(server, status, code):
+    store, conflict = open_store(URL), refusal(status, code)
+    server.responses = [conflict, refusal(404, "NoSuchKey"), conflict, ok("data"), conflict]
+    calls = store.create("a", b"data"), store.create("a", b"data"), store.read("a")
+    for call, kind in zip(calls, (OSError, FileExistsError, OSError), strict=True):
+        with pytest.raises(kind, match=code) as caught:
+            asyncio.run(call)
         assert caught.type is kind
 
 

@@ -10,6 +10,7 @@ from streambus_broker.backup.compaction import KeyIndex
 from streambus_broker.backup.coordinator import read_ledger
 from streambus_broker.backup.format import (
     DATA,
+    HORIZONS,
     PASSES,
     REPACKED,
     STANDING_EVERY,
@@ -308,3 +309,63 @@ def test_no_upload_is_deleted_while_the_next_manifest_is_outstanding(written):
     with pytest.raises(FileNotFoundError):
         sweep(objects, manifests=0)
     assert upload(0, 2) in objects
+
+
+@pytest.mark.parametrize("damaged", [REPACKED, VOLUMES])
+def test_the_originals_of_a_damaged_copy_are_kept_and_rewritten(written, damaged):
+    objects, random = dict(written), Random(1)
+    place = repository(objects)
+
+    async def live():
+        await run_pass(place, 1, random)
+        objects[min(e for e in objects.keys() - written.keys() if e.startswith(damaged))] = b"x"
+        for day in (2, 3, 4):
+            await run_pass(place, day, random)
+        assert await values(place, await plan_at(place, HORIZON)) == AT_HORIZON
+        assert b"OBSOLETE" not in b"".join(objects.values())
+
+    asyncio.run(live())
+
+
+def test_the_rewritten_objects_of_a_lost_volume_are_kept(written):
+    objects, random = dict(written), Random(1)
+    for day in (1, 2):
+        asyncio.run(run_pass(repository(objects), day, random))
+    del objects[min(each for each in objects if each.startswith(VOLUMES))]
+    before = dict(objects)
+    with pytest.raises(DamagedObjectError, match="lacks saved records"):
+        asyncio.run(run_pass(repository(objects), 3, random))
+    assert {each for each in before if each.startswith(REPACKED)} <= objects.keys()
+
+
+def test_manifests_are_deleted_only_once_their_volume_is_readable(written, monkeypatch):
+    monkeypatch.setattr("streambus_broker.backup.retention._VOLUMES_WITH_MANIFESTS", 1)
+    objects = {name: data for name, data in written.items() if not name.startswith(HORIZONS)}
+    first = min(each for each in objects if each.startswith(VOLUMES))
+    objects[first] = b"damaged"
+    with pytest.raises(DamagedObjectError):
+        asyncio.run(merge_into_volumes(repository(objects)))
+    del objects[first]
+    asyncio.run(merge_into_volumes(repository(objects)))
+    assert objects[first] == written[first]
+    assert asyncio.run(repository(objects).manifest_numbers(0))[0] == HORIZON
+
+
+def test_a_locked_object_does_not_keep_the_others(written):
+    objects, random = written | {"owner": b""}, Random(1)
+    place = repository(objects)
+    delete = place.store.delete
+
+    async def refuse_one(names):
+        if upload(1) in names:
+            raise PermissionError("locked")
+        await delete(names)
+
+    for days, place.store.delete, left in (
+        ((1, 2, 3), refuse_one, [upload(1)]),
+        ((4,), delete, []),
+    ):
+        for day in days:
+            asyncio.run(run_pass(place, day, random))
+        obsolete = [name for name, data in objects.items() if b"OBSOLETE" in data]
+        assert obsolete == list(place.undeleted) == left

@@ -7,7 +7,9 @@ their state is in the bucket: a new controller reads the last manifests and cont
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import math
+from copy import copy
 from typing import TYPE_CHECKING, Any
 
 from streambus_broker.backup.expiry import BackupExpirer
@@ -41,7 +43,7 @@ from streambus_protocol import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
+    from collections.abc import AsyncIterator, Callable, Mapping
 
     from streambus_broker.backup.repository import Repository
     from streambus_broker.coordinators.commit_pause import CommitGate
@@ -71,6 +73,7 @@ _TRANSFER_S_MAX = 3600.0
 _FULL_REPORT_TOKEN = 0
 """The token that makes a leader report all end offsets, instead of only the changed ones."""
 _VERIFY_HINT = "`streambus backup verify` lists all damaged objects"
+_EXPIRED = "expired records"
 _SAMPLE_SIZE = 2
 """How many of the newest backup objects are read back and verified in each check."""
 
@@ -126,7 +129,7 @@ class BackupCoordinator:
         self._runs_per_upload = math.ceil(self._interval_s / SAVE_S)
         self._run_interval_s = self._interval_s / self._runs_per_upload
         self._runs_to_skip = 0
-        self._expiry_problem: str | None = None
+        self._kept: dict[str, str] = {}  # why each kind of object is not deleted
         self._is_real = open_store is None  # no other process can open a simulated store
         self._expiry = BackupExpirer(node, lambda: quorum.is_controller, is_real=self._is_real)
 
@@ -137,7 +140,8 @@ class BackupCoordinator:
             return None
         damage = self._unreadable or next(iter(self._failed.values()), None)
         damage = damage or next(filter(None, self._tier_problems.values()), None)
-        return self._problem or damage or self._restore_tests.problem or self._expiry_problem
+        kept = next(iter(self._kept.values()), None)
+        return self._problem or damage or self._restore_tests.problem or kept
 
     @property
     def restored_ms(self) -> int:
@@ -166,7 +170,7 @@ class BackupCoordinator:
 
     def mark_started(self) -> None:
         """Record that an operator started the backup, so it may resume after a lost manifest."""
-        self._is_started, self._runs_to_skip, self._expiry_problem = True, 0, None
+        self._is_started, self._runs_to_skip, self._kept = True, 0, {}
 
     def _reset(self) -> None:
         """Drop the backup's state: the next step reloads it from the bucket."""
@@ -375,6 +379,8 @@ class BackupCoordinator:
         backup = self._node.state.backup
         assert backup is not None
         is_started, self._is_started = self._is_started, False
+        if self._repository is not None and self._repository.has_stale_key():
+            self._reset()
         if self.ledger is None:
             self._repository = self.open_repository(backup.url)
             await self._repository.check_owner(self._node.state.cluster.cluster_id)
@@ -486,7 +492,8 @@ class BackupCoordinator:
             BrokerError, OSError: The merge failed; the next run retries.
         """
         if self._is_active() and self._repository is not None and self.ledger is not None:
-            await merge_into_volumes(self._repository)
+            async with self._deleting(self._repository, "merged manifests") as repository:
+                await merge_into_volumes(repository)
 
     async def expire(self) -> None:
         """Periodically remove the data that is past its retention.
@@ -499,16 +506,27 @@ class BackupCoordinator:
             return
         now_ms = self._node.retention_now_ms()
         if backup.keep_ms < 0 or now_ms is None:
-            self._expiry_problem = None
+            self._kept.pop(_EXPIRED, None)
             return
-        try:
+        async with self._deleting(repository, _EXPIRED):
             first_ms = await self._expiry.delete(repository, now_ms - backup.keep_ms)
             ledger.first_ms = max(ledger.first_ms, first_ms)
             await self._expiry.repack_if_due(repository, now_ms)
-        except PermissionError as error:
-            self._expiry_problem = f"expired records are not deleted: {error}"
+            if not await repository.delete(list(repository.undeleted)):
+                raise copy(next(iter(repository.undeleted.values())))
+
+    @contextlib.asynccontextmanager
+    async def _deleting(self, repository: Repository, subject: str) -> AsyncIterator[Repository]:
+        """Check the owner before a job deletes objects, and make the job's failure a problem."""
+        try:
+            await repository.check_owner(self._node.state.cluster.cluster_id)
+            yield repository
+        except (BackupError, DamagedObjectError, OSError) as error:
+            is_lasting = isinstance(error, (DamagedObjectError, FileNotFoundError, PermissionError))
+            if is_lasting or repository.undeleted:  # the uploads report an outage
+                self._kept[subject] = f"{subject} are not deleted: {error}"
             raise
-        self._expiry_problem = None
+        self._kept.pop(subject, None)
 
     # --- testing -------------------------------------------------------------------------------
 

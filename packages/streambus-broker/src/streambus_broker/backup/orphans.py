@@ -115,13 +115,27 @@ async def delete_orphans(
         DamagedObjectError: The history is corrupt or incomplete.
         OSError: The store fails, or the backup writes no further manifest.
     """
-    stop = f"{DATA}/{horizon.time_ms:014}"
+    stop, is_complete = f"{DATA}/{horizon.time_ms:014}", True
     while page := [n for n in await repository.store.names(DATA, after, page_names) if n < stop]:
         search = _OrphanSearch(set(filter(_UPLOAD.fullmatch, page)), horizon.number)
         await _walk_history(repository, search, pace)
-        await repository.store.delete(sorted(search.names))
+        is_complete &= await repository.delete(sorted(search.names))
         after = page[-1]
-    return after
+    return after if is_complete else ""
+
+
+async def check_history(repository: Repository, horizon: ManifestPosition) -> None:
+    """Check that no volume with needed records is lost before the horizon.
+
+    Raises:
+        DamagedObjectError: The history is corrupt or incomplete.
+        OSError: The store fails.
+    """
+    search = _OrphanSearch(set(), horizon.number)
+    earlier = (each for each in await repository.list_latest(VOLUMES) if each < horizon)
+    for volume in (*earlier, horizon):
+        for manifest, digest in await repository.read_volume(volume):
+            search.add(manifest, digest)
 
 
 async def _walk_history(

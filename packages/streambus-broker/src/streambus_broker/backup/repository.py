@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import json
 import re
+from itertools import islice
 from typing import TYPE_CHECKING
 
 from streambus_broker.backup.format import (
@@ -21,6 +22,7 @@ from streambus_broker.backup.format import (
     manifest_name,
 )
 from streambus_broker.errors import BackupError
+from streambus_broker.objects.deletion import delete_each
 from streambus_broker.objects.key_file import load_key
 from streambus_broker.objects.sealing import (
     OWNER,
@@ -47,9 +49,15 @@ class Repository:
         url: The URL of the folder or bucket.
         store: The opened folder or bucket.
         key: The key that encrypts its objects; None for no encryption.
+        key_file: The file from which a broker has loaded that key.
+
+    Attributes:
+        undeleted: Objects that `delete` had to leave, each with its error.
     """
 
-    def __init__(self, url: str, store: ObjectStore, key: bytes | None) -> None:
+    def __init__(self, url: str, store: ObjectStore, key: bytes | None, key_file: str = "") -> None:
+        self.undeleted: dict[str, OSError] = {}
+        self._key_file = key_file
         self.url = url
         self.store = store
         self._key = key
@@ -123,6 +131,14 @@ class Repository:
                 )
                 raise BackupError(self.url, f"cannot be used: {exc}", remedy) from exc
 
+    def has_stale_key(self) -> bool:
+        """Whether the key file was replaced, so that the loaded key may exist nowhere else.
+
+        Raises:
+            BackupError: The file is unreadable.
+        """
+        return bool(self._key_file) and load_key(self._key_file) != self._key
+
     async def check_owner(self, cluster_id: str) -> None:
         """Check that this backup belongs to a cluster.
 
@@ -189,6 +205,18 @@ class Repository:
         if len(sealed) > _THREAD_BYTES:
             return await asyncio.to_thread(decode_object, name, sealed, self._key, digest)
         return decode_object(name, sealed, self._key, digest)
+
+    async def delete(self, names: Sequence[str]) -> bool:
+        """Delete objects, skipping those that the store refuses; return whether all are gone.
+
+        Raises:
+            OSError: The whole store fails.
+        """
+        failures = await delete_each(self.store, names)
+        for name in names:
+            self.undeleted.pop(name, None)
+        self.undeleted.update(islice(failures.items(), 1))  # one of each call bounds the memory
+        return not failures
 
     # --- manifests -----------------------------------------------------------------------------
 
@@ -284,7 +312,7 @@ def opener(
         if open_store is None:
             from streambus_broker.objects.store import open_store as open_real  # loads obstore
 
-            return Repository(url, open_real(url), load_key(key_file))
-        return Repository(url, open_store(url), load_key(key_file))
+            return Repository(url, open_real(url), load_key(key_file), key_file)
+        return Repository(url, open_store(url), load_key(key_file), key_file)
 
     return open_place

@@ -11,11 +11,15 @@ Every step may be interrupted and is repeated by the next round:
    objects, unless it records a truncation that invalidates data in an earlier volume.
 4. A pass of `repack` replaces the objects that are needed only in part, and leaves a marker when it
    ends. A day later the replaced objects are deleted, then the marker, and the next pass begins.
+
+Steps 1 and 4 delete copies of data that is still needed. Both read the other copy immediately
+before, and store it again if it is lost.
 """
 
 from __future__ import annotations
 
 import contextlib
+from itertools import groupby
 from typing import TYPE_CHECKING
 
 from streambus_broker.backup.format import (
@@ -29,6 +33,8 @@ from streambus_broker.backup.format import (
     manifest_name,
     parse_volume_version,
 )
+from streambus_broker.objects.deletion import delete_each
+from streambus_broker.objects.sealing import DamagedObjectError
 from streambus_protocol import NamedTuple
 
 if TYPE_CHECKING:
@@ -66,18 +72,14 @@ async def merge_into_volumes(repository: Repository) -> None:
     """Merge manifests into volumes, and delete the single manifests of old volumes.
 
     Raises:
-        DamagedObjectError: A manifest is corrupt.
+        DamagedObjectError: A manifest or its volume is corrupt.
         OSError: The store fails.
     """
     volumes = await repository.list_latest(VOLUMES)
     first = volumes[-1].number + STANDING_EVERY if volumes else 0
     numbers = await repository.manifest_numbers(first)
     while numbers and numbers[-1] >= first + STANDING_EVERY - 1:
-        found = [await repository.read_manifest(first + each) for each in range(STANDING_EVERY)]
-        checkpoint = found[0][0].standing
-        mark = ManifestPosition(first, max(0, checkpoint.last_ms) if checkpoint else 0)
-        await repository.create_volume(mark, found)
-        volumes.append(mark)
+        volumes.append(await _merge(repository, first))
         first += STANDING_EVERY
     if len(volumes) > _VOLUMES_WITH_MANIFESTS:
         stop = volumes[-_VOLUMES_WITH_MANIFESTS].number
@@ -86,8 +88,24 @@ async def merge_into_volumes(repository: Repository) -> None:
             for each in await repository.manifest_numbers(0, _DELETIONS_PER_ROUND)
             if each < stop
         ]
-        with contextlib.suppress(PermissionError):  # an append-only store keeps these duplicates
-            await repository.store.delete([manifest_name(each) for each in old])
+        latest = {each.number: each for each in volumes}
+        horizon = max((each.number for each in await repository.list_latest(HORIZONS)), default=0)
+        for index, merged in groupby(old, lambda each: each // STANDING_EVERY):
+            if (first := index * STANDING_EVERY) in latest:
+                await repository.read_volume(latest[first])
+            elif first >= horizon:  # an earlier volume may have expired
+                await repository.read_volume(await _merge(repository, first))
+            names = [manifest_name(each) for each in merged]
+            if len(await delete_each(repository.store, names)) > 1:
+                return  # an append-only store keeps these duplicates
+
+
+async def _merge(repository: Repository, first: int) -> ManifestPosition:
+    found = [await repository.read_manifest(first + each) for each in range(STANDING_EVERY)]
+    checkpoint = found[0][0].standing
+    mark = ManifestPosition(first, max(0, checkpoint.last_ms) if checkpoint else 0)
+    await repository.create_volume(mark, found)
+    return mark
 
 
 class RetentionResult(NamedTuple):
@@ -126,7 +144,7 @@ async def delete_expired(
     if not known or known[-1].number < horizon.number:
         with contextlib.suppress(FileExistsError):  # an earlier attempt created this marker
             await repository.create(horizon.name(HORIZONS), b"")
-        await repository.store.delete([each.name(HORIZONS) for each in known])
+        await repository.delete([each.name(HORIZONS) for each in known])
     kept = [manifest for manifest, _ in await repository.read_volume(horizon)]
     first_ms = next((restore_point.time_ms for each in kept for restore_point in each.moments), -1)
     checkpoint = kept[0].standing
@@ -139,10 +157,10 @@ async def delete_expired(
         manifests = [manifest for manifest, _ in await repository.read_volume(volume)]
         objects = [saved for each in manifests for saved in each.objects]
         dead = [each.name for each in objects if not is_needed(each, checkpoint)]
-        await repository.store.delete(dead)
+        is_empty = await repository.delete(dead) and len(dead) == len(objects)
         has_truncation = volume != volumes[0] and any(each.reset_ids for each in manifests)
-        if len(dead) == len(objects) and not has_truncation and versions[volume.number] == [volume]:
-            await repository.store.delete([volume.name(VOLUMES)])
+        if is_empty and not has_truncation and versions[volume.number] == [volume]:
+            await repository.delete([volume.name(VOLUMES)])
     return RetentionResult(to_scan[-1].number if to_scan else 0, first_ms)
 
 
@@ -160,18 +178,29 @@ async def delete_superseded(repository: Repository, now_ms: int) -> ManifestPosi
     passes = await repository.store.names(PASSES)
     if any(now_ms < ManifestPosition.of(each).time_ms + GRACE_MS for each in passes):
         return None
-    if passes:
+    horizon = max(await repository.list_latest(HORIZONS), default=None)
+    if passes and horizon:
         copies: dict[int, dict[str, ManifestPosition]] = {}
         for name in await repository.store.names(REPACKED):
             if version := parse_volume_version(name):
                 copies.setdefault(version.number, {})[name] = version
         versions = await repository.list_versions(VOLUMES)
         for number, volume_versions in versions.items():
+            try:
+                await _verify(repository, volume_versions[-1], volume_versions[0], horizon)
+            except (DamagedObjectError, FileNotFoundError):
+                # Return to the originals, which the next pass rewrites.
+                await _verify(repository, volume_versions[-2], None, horizon)
+                await repository.store.delete([volume_versions.pop().name(VOLUMES)])
             if len(volume_versions) > 1 or number in copies:
                 await _delete_unlisted(repository, volume_versions, copies.pop(number, {}))
-        await repository.store.delete([name for each in copies.values() for name in each])
-        await repository.store.delete(passes)
-    return max(await repository.list_latest(HORIZONS), default=None)
+        if copies:  # their volumes have expired, or are lost
+            from streambus_broker.backup.orphans import check_history  # rarely needed
+
+            await check_history(repository, horizon)
+            await repository.delete([name for each in copies.values() for name in each])
+        await repository.delete(passes)
+    return horizon
 
 
 async def _delete_unlisted(
@@ -181,14 +210,31 @@ async def _delete_unlisted(
 
     This includes objects left behind by an interrupted rewrite.
     """
-
-    async def names_in(version: ManifestPosition) -> set[str]:
-        manifests = await repository.read_volume(version)
-        return {saved.name for each, _ in manifests for saved in each.objects}
-
     *old, newest = versions
     names = {name for name, version in copies.items() if version <= newest}
     for version in old:
-        names |= await names_in(version)
-    await repository.store.delete(sorted(names - await names_in(newest)))
-    await repository.store.delete([each.name(VOLUMES) for each in old])
+        names.update(await _objects_in(repository, version))
+    if await repository.delete(sorted(names.difference(await _objects_in(repository, newest)))):
+        await repository.delete([each.name(VOLUMES) for each in old])
+
+
+async def _verify(
+    repository: Repository,
+    version: ManifestPosition,
+    other: ManifestPosition | None,
+    horizon: ManifestPosition,
+) -> None:
+    """Read the needed objects of a volume's version, except those that it shares with another."""
+    if version == other:
+        return
+    checkpoint = (await repository.read_volume(horizon))[0][0].standing
+    assert checkpoint is not None, "a volume begins with a checkpoint"
+    shared = await _objects_in(repository, other) if other else {}
+    for name, saved in (await _objects_in(repository, version)).items():
+        if name not in shared and is_needed(saved, checkpoint):
+            await repository.read(name, saved.digest)
+
+
+async def _objects_in(repository: Repository, version: ManifestPosition) -> dict[str, SavedObject]:
+    manifests = await repository.read_volume(version)
+    return {saved.name: saved for each, _ in manifests for saved in each.objects}

@@ -105,6 +105,7 @@ class Uploader:
         self._commit_gate = commits
         self._open_repository = open_repository
         self._repository: Repository | None = None
+        self._opened_for = node.state.backup
         self._token = 0
         self._is_behind = False  # the last object could not fit all requested ranges
         self._reported: dict[int, _ReportedState] = {}
@@ -218,16 +219,22 @@ class Uploader:
         return BackupSaveResponse(code, detail, (saved,))
 
     async def _repository_at(self, url: str) -> Repository:
-        """Open the backup at a URL; on first use, check that this cluster owns it.
+        """Open the backup at a URL; check its owner after each start, and with each new key.
 
         Raises:
             BackupError: The backup belongs to another cluster, or cannot be opened or read.
         """
-        if self._repository is None or self._repository.url != url:
+        repository, backup = self._repository, self._node.state.backup
+        if (
+            repository is None
+            or repository.url != url
+            or backup is not self._opened_for
+            or repository.has_stale_key()
+        ):
             repository = self._open_repository(url)
             await repository.check_owner(self._node.state.cluster.cluster_id)
-            self._repository = repository
-        return self._repository
+            self._repository, self._opened_for = repository, backup
+        return repository
 
     async def _collect_batches(
         self, spans: tuple[BackupSpan, ...], bytes_max: int, builder: ObjectBuilder

@@ -75,8 +75,19 @@ class BucketStore:
             raise ValueError(parse_failure(str(exc)).reason) from None
 
     async def create(self, name: str, data: bytes | memoryview) -> None:
-        """See `ObjectStore`."""
-        await self._request("write", name, lambda _: self._put(name, data), len(data))
+        """See `ObjectStore`.
+
+        obstore reports every status 409 and 412 as an existing object. The stores also use both to
+        refuse a write, as for a disabled container or a policy, so the object is looked up.
+        """
+        try:
+            await self._request("write", name, lambda _: self._put(name, data), len(data))
+        except FileExistsError as refusal:
+            try:
+                await self._request("read", name, lambda _: obstore.head(self._client, name))
+            except OSError:
+                raise OSError(str(refusal)) from None
+            raise
 
     def _put(self, name: str, data: bytes | memoryview) -> None:
         has_checksum = self._adds_checksum
@@ -202,10 +213,10 @@ class BucketStore:
             await asyncio.sleep(SystemRandom().uniform(backoff_s / 2, backoff_s))
 
     def _convert_error(self, action: str, name: str, error: Exception, failure: Failure) -> OSError:
-        if isinstance(error, AlreadyExistsError) and not failure.is_busy:
-            return FileExistsError(f"{self._url}/{name} exists")
         is_missing = isinstance(error, FileNotFoundError) and not failure.is_missing_bucket
         if is_missing and action in ("read", "delete"):
             return FileNotFoundError(f"{self._url}/{name} is missing")
         kind = PermissionError if failure.is_forbidden else OSError
+        if action == "write" and isinstance(error, AlreadyExistsError) and not failure.is_busy:
+            kind = FileExistsError
         return kind(f"cannot {action} {self._url}/{name}: {failure.reason}")
