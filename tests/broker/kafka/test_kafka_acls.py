@@ -49,6 +49,7 @@ from tests.broker.conftest import config_for
 from tests.broker.kafka.test_kafka_grants import codes_of
 from tests.broker.secured import Certificates
 from tests.broker.security.test_grants import secured  # noqa: F401 - a fixture
+from tests.queues.share_client import ask
 from tests.support.kafka_client import KafkaClient
 from tests.support.waiting import wait_until
 
@@ -258,6 +259,18 @@ def test_a_change_applies_to_open_connections_of_both_ports(secured, root):  # n
             with pytest.raises(NotAllowedError):
                 producer.send("t", b"v")
         assert bob.listed() == bob.add(acl(ALL)) == Code.CLUSTER_AUTHORIZATION_FAILED
+
+
+def test_a_consumer_group_heartbeat_needs_describe_and_a_fetch_needs_read(secured, root):  # noqa: F811
+    join = {"group_id": "g", "member_id": "m", "rebalance_timeout_ms": 1000, "topic_partitions": []}
+    root.add(acl(READ, "g", kind=GROUP))
+    with AclClient(secured.kafka_address, secured.bob.context()) as bob:
+        ask(bob, "FindCoordinator", coordinator_keys=["g"])
+        for expected in (Code.TOPIC_AUTHORIZATION_FAILED, 0):
+            response = ask(bob, "ConsumerGroupHeartbeat", **join, subscribed_topic_names=["t"])
+            assert response.error_code == expected
+            root.add(acl(DESCRIBE))
+        assert bob.fetch("t").error_code == Code.TOPIC_AUTHORIZATION_FAILED
 
 
 def test_create_allows_neither_altering_nor_deleting(secured, root):  # noqa: F811

@@ -98,9 +98,9 @@ class ConsumerHeartbeat(DirectHandler):
             detail = f"the supported assignors are {', '.join(_ASSIGNORS)}"
             return self.error_response(KafkaErrorCode.UNSUPPORTED_ASSIGNOR, detail)
         for topic in request.subscribed_topic_names or ():
-            if not self.may("read", "topic", topic):
+            if not self.may("describe", "topic", topic):  # its fetches need Read
                 call.audit_denial(f"topic {topic}")
-                detail = f"the caller needs the grant `read {topic}`"
+                detail = f"the caller may not describe topic {topic!r}"
                 return self.error_response(KafkaErrorCode.TOPIC_AUTHORIZATION_FAILED, detail)
         try:
             if request.subscribed_topic_regex:
