@@ -66,6 +66,34 @@ def test_a_fetch_acknowledges_before_it_acquires(client):
     assert lag(client) == (1, 197)
 
 
+@pytest.mark.parametrize(("accepted", "max_bytes"), [(0, 30_000), (0, 1), (90, 40_000)])
+def test_only_the_first_batch_exceeds_the_byte_limit(client, accepted, max_bytes):
+    client.produce("t", kafka.encode_record_batch([bytes(100)] * 200, base_timestamp_ms=0))
+    member = Member(client)
+    member.fetch(accepted + 1)
+    assert member.acknowledge((0, accepted, [ACCEPT])) == 0
+    for expected in ((accepted + 1, 199, 1), (200, 399, 1)):  # each batch has 22 KB
+        response = member.send("ShareFetch", max_records=500, max_bytes=max_bytes)
+        [found] = response.responses[0].partitions
+        assert found.acquired_records == (expected,)
+        assert len(list(kafka.iterate_record_batches(found.records))) == 1
+
+
+def test_late_requests_of_an_abandoned_session_change_nothing(broker, client):
+    old = Member(client)
+    old.fetch(1)
+    with KafkaClient(broker.kafka_address) as reconnected:
+        new = Member(reconnected)
+        new.fetch(1)
+        late = [
+            old.acknowledge((0, 0, [REJECT]), share_session_epoch=new.epoch),
+            old.acknowledge(share_session_epoch=-1),
+            old.send("ShareFetch", share_session_epoch=0).error_code,
+        ]
+        assert late == [Code.INVALID_SHARE_SESSION_EPOCH] * 3
+        assert new.acknowledge((0, 1, [ACCEPT])) == 0
+
+
 def test_one_bad_acknowledgement_fails_its_whole_partition(client):
     member, good = Member(client), (0, 0, [ACCEPT])
     member.fetch(3)

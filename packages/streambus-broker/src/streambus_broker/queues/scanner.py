@@ -64,6 +64,12 @@ class FetchBudget:
         self.records, self.extra_records = min(self.records, total - self.taken), 0
         return True
 
+    def admits(self, size_bytes: int) -> bool:
+        """Whether another batch fits; if not, the fetch ends. The first always does (KIP-74)."""
+        if self.taken and size_bytes > self.size_bytes:
+            self.size_bytes = 0
+        return self.size_bytes > 0
+
     @property
     def records_max(self) -> int:
         """The length limit of the next range: the regular records first, then the extra ones."""
@@ -296,6 +302,8 @@ class LogScanner:
                     if batch is None:
                         state.expire(start, end, self._context.now_ms())
                         break
+                    if not budget.admits(_share_bytes(batch.header, end - start)):
+                        break
                     if current is not None and current is not batch:
                         current.slicer_for(taken)  # this work counts against the time slice
                         taken = 0
@@ -307,7 +315,7 @@ class LogScanner:
                 ranges.append((ranges.pop()[0] if continues else start, end, attempt))
                 taken += end - start
                 budget.records -= end - start
-                budget.size_bytes -= header.length * (end - start) // header.record_count
+                budget.size_bytes -= _share_bytes(header, end - start)
                 budget.taken, start = budget.taken + end - start, end
             if start > found.start:
                 self.remote_error = None
@@ -336,3 +344,8 @@ class LogScanner:
                 )
         log = self._log
         return AcquiredPartition(log.topic, log.partition, 0, None, b"".join(batches), (*merged,))
+
+
+def _share_bytes(header: BatchHeader, count: int) -> int:
+    """Estimate the size of some of a batch's records."""
+    return header.length * count // header.record_count

@@ -98,10 +98,9 @@ class ShareAcknowledge(ShareHandler):
         return LeaderHints(self.node, self.listener)
 
     def _find_session(self, call: Call) -> ShareSession:
-        del call
         if (epoch := self.request.share_session_epoch) == OPEN_EPOCH:
             raise ShareError(Code.INVALID_SHARE_SESSION_EPOCH, "only a fetch opens a share session")
-        return self.groups.share_sessions.advance(self._key, epoch)
+        return self.groups.share_sessions.advance(self._key, epoch, call.connection)
 
     def _resolve(self, call: Call, key: PartitionKey) -> QueuePartition | Outcome:
         """Find a partition that the caller may read and this broker leads."""
@@ -199,6 +198,7 @@ class ShareFetch(ShareAcknowledge):
 
     api = ApiKey.QUEUE_FETCH
     _remaining_bytes = TRANSLATED_BYTES_MAX
+    _sent_bytes = 0
 
     def _find_session(self, call: Call) -> ShareSession:
         request, sessions = self.request, self.groups.share_sessions
@@ -206,7 +206,7 @@ class ShareFetch(ShareAcknowledge):
         if request.is_renew_ack and any(limits):
             raise ShareError(Code.INVALID_REQUEST, "a fetch that renews locks needs limits of 0")
         if request.share_session_epoch != OPEN_EPOCH:
-            session = sessions.advance(self._key, request.share_session_epoch)
+            session = sessions.advance(self._key, request.share_session_epoch, call.connection)
         elif any(self._batches.values()):
             raise ShareError(Code.INVALID_REQUEST, "a session's first fetch cannot acknowledge")
         else:
@@ -274,8 +274,8 @@ class ShareFetch(ShareAcknowledge):
         except BatchError as error:
             self._unlock(found, 0, AcknowledgeType.RELEASE, str(error))
             return Outcome(Code.CORRUPT_MESSAGE, str(error)), b"", ()
-        end = found.acquired[-1].stop
-        if self._remaining_bytes <= 0:
+        end, converted_bytes, records = found.acquired[-1].stop, len(records), self._fit(records)
+        if self._remaining_bytes <= 0 or len(records) < converted_bytes:
             sent = zip(
                 iterate_batches(found.batches), iterate_record_batches(records), strict=False
             )
@@ -287,6 +287,18 @@ class ShareFetch(ShareAcknowledge):
             if start < end
         )
         return OK, records, ranges
+
+    def _fit(self, records: bytes) -> bytes:
+        """Keep the batches within the request's limit, which the queue could only estimate."""
+        room_bytes, size_bytes = self.request.max_bytes - self._sent_bytes, len(records)
+        if size_bytes > room_bytes:
+            size_bytes = 0
+            for _, batch in iterate_record_batches(records):
+                if (size_bytes or self._sent_bytes) and size_bytes + len(batch) > room_bytes:
+                    break
+                size_bytes += len(batch)
+        self._sent_bytes += size_bytes
+        return records[:size_bytes]
 
     def _unlock(self, found: AcquiredPartition, first: int, kind: int, reason: str | None) -> None:
         ranges = [

@@ -1,6 +1,7 @@
 """Share sessions: a member's partitions on this broker, its request counter, and its locks.
 
-As in Kafka, any connection can use a session. A session ends when its first connection closes.
+A session ends when its first connection closes. As in Kafka, later connections can use it too. A
+request on an earlier one is late: its epoch counts in a session that the member has given up.
 """
 
 from __future__ import annotations
@@ -74,6 +75,7 @@ class ShareSessions:
 
         if connection.transport.is_closing():
             raise ShareError(Code.SHARE_SESSION_NOT_FOUND, "the client has disconnected")
+        self._check_not_late(key, connection)
         own = self._by_connection.setdefault(connection, {})
         if len(own) >= SESSIONS_MAX and key not in own:
             raise _limit_error()
@@ -81,15 +83,21 @@ class ShareSessions:
         own[key] = self._sessions[key] = ShareSession(connection, owner)
         return own[key]
 
-    def advance(self, key: SessionKey, epoch: int) -> ShareSession:
+    def advance(self, key: SessionKey, epoch: int, connection: Connection) -> ShareSession:
         """Find the session of a request, and count that request."""
         if (session := self._sessions.get(key)) is None:
             raise ShareError(Code.SHARE_SESSION_NOT_FOUND, "the member has no share session here")
+        self._check_not_late(key, connection)
         if epoch not in (session.epoch, CLOSE_EPOCH):
             detail = f"the share session's epoch is {session.epoch}, not {epoch}"
             raise ShareError(Code.INVALID_SHARE_SESSION_EPOCH, detail)
         session.epoch = session.epoch % INT32_MAX + 1
         return session
+
+    def _check_not_late(self, key: SessionKey, connection: Connection) -> None:
+        if key in self._sessions and connection.number < self._sessions[key].connection.number:
+            detail = "the member has opened a share session on a newer connection"
+            raise ShareError(Code.INVALID_SHARE_SESSION_EPOCH, detail)
 
     def update(
         self, key: SessionKey, added: Iterable[PartitionKey], forgotten: Iterable[PartitionKey]
