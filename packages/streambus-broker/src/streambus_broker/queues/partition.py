@@ -65,6 +65,7 @@ class SharePartition:
     Attributes:
         owner: Identifies the group, the partition and this load.
         loaded: Completes when the partition is ready or closed.
+        created_s: When the load began.
         closed: The reason for which the partition was closed, or None.
         waiters: For each waiting fetch, a callback that tries to serve it from this partition.
         state: The delivery state.
@@ -83,6 +84,7 @@ class SharePartition:
         where = log.partition_id, log.topic, log.partition
         self.owner = QueueOwner(group, *where, log.leader_epoch, node.random.getrandbits(62) + 1)
         self.loaded: asyncio.Future[None] = node.loop.create_future()
+        self.created_s = node.loop.time()
         self.closed: QueueResult | None = None
         self.waiters: dict[Callable[[SharePartition], None], None] = {}
         self._context = context
@@ -420,6 +422,11 @@ class SharePartition:
         if ack.type in _UNSTORED and ack.delay_ms <= 0 and not self._node.is_lease_expired():
             return SUCCESS
         return self.writer.flush()
+
+    def await_reclaim(self, owner: object) -> None:
+        """Deliver nothing until a session's member has reclaimed its locks in a new session."""
+        now_s = self._node.session_clock.now_s()
+        self._holders.await_reclaim(owner, now_s, self.state.settings.lock_duration_ms)
 
     def remove_owner(self, owner: object, *, is_clean: bool) -> None:
         """End the locks of a session."""

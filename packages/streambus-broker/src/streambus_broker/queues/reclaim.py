@@ -9,6 +9,7 @@ Rules:
     3. A holder's acknowledgement locks available records again, unless their attempt has failed.
     4. A holder's success counts in any attempt, unless the record is dead. If the record has
        another lock, it ends with that lock, so that the next record of its key cannot overlap it.
+    5. A holder that reconnects while its old connection is still open gets a grace period too.
 
 Source: the grace period of NFS version 4, in which clients reclaim their locks.
 """
@@ -66,6 +67,12 @@ class Holders:
         if self._awaited:
             length_s = min(max(lock_duration_ms / 1000, _GRACE_S_MIN), _GRACE_S_MAX)
             self.grace_until_s = now_s + length_s
+
+    def await_reclaim(self, owner: object, now_s: float, lock_duration_ms: int) -> None:
+        """Replace a session by a wait for its holder."""
+        if (holder_id := self._by_owner.pop(owner, None)) is not None:
+            self._awaited.add(holder_id)
+            self.begin_grace(now_s, lock_duration_ms)
 
     def expire(self, now_s: float) -> None:
         """End the grace period if it is due."""

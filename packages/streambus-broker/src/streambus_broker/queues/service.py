@@ -7,6 +7,7 @@ import contextlib
 from collections import Counter
 from functools import partial
 from typing import TYPE_CHECKING, Any
+from weakref import WeakValueDictionary
 
 from streambus_broker.config.scoped import LOCKS_MAX, QUEUE_SETTINGS
 from streambus_broker.config.table import format_setting
@@ -110,6 +111,7 @@ class QueueService:
         )
         self._partitions: dict[tuple[str, int], SharePartition] = {}  # by group and partition id
         self._sessions: dict[Connection, dict[tuple[str, str], Session]] = {}
+        self._newest: WeakValueDictionary[tuple[str, str, int], Session] = WeakValueDictionary()
         node.server.on_closed.append(self._on_connection_closed)
         jobs.every(_CHECK_S, "queues", self._check)
 
@@ -129,6 +131,8 @@ class QueueService:
         """
         self._check_request(request.group, request.partitions)
         session = session or self._session(call.connection, request.group, request.member_id)
+        if request.holder_id:
+            self._fence_earlier(session, (request.group, request.member_id, request.holder_id))
         if len(session.partitions) > len(request.partitions):  # deleted or moved partitions
             for where in [at for at, each in session.partitions.items() if each.closed]:
                 del session.partitions[where]
@@ -221,8 +225,17 @@ class QueueService:
                     f"a connection may have {_SESSIONS_MAX} queue sessions, and a member id"
                     f" {_MEMBER_CHARACTERS_MAX} characters",
                 )
-            sessions[group, member_id] = Session(member_id)
+            sessions[group, member_id] = Session(member_id, connection.number)
         return sessions[group, member_id]
+
+    def _fence_earlier(self, session: Session, member: tuple[str, str, int]) -> None:
+        """Let only a member's newest connection hold locks; the others' requests are late."""
+        newest = self._newest.setdefault(member, session)
+        if session.is_closed or session.connection_number < newest.connection_number:
+            raise RefusedError(ErrorCode.STALE_QUEUE_STATE, "the member has a newer connection")
+        if newest is not session:
+            self._newest[member] = session
+            newest.supersede()
 
     def _on_connection_closed(self, connection: Connection) -> None:
         for session in self._sessions.pop(connection, {}).values():
@@ -302,13 +315,17 @@ class QueueService:
         }
         if not new:
             return found
+        began_s = self._node.loop.time()
         checks = {where: each.writer.flush() for where, each in new.items() if each.is_ready}
         await _wait(checks.values(), _LOAD_WAIT_S)
         for where, check in checks.items():
             is_unconfirmed = create and not check.done()
             found[where] = _LOADING if is_unconfirmed else self._find(group, where, create=create)
-        loading = (each for each in map(found.get, new) if isinstance(each, SharePartition))
-        await _wait((each.loaded for each in loading), _LOAD_WAIT_S)
+        opened = [each for each in found.values() if isinstance(each, SharePartition)]
+        if any(each.is_ready for each in opened):  # a stalled load must not delay these
+            opened = [each for each in opened if each.created_s > began_s - _LOAD_WAIT_S]
+        left_s = began_s + _LOAD_WAIT_S - self._node.loop.time()
+        await _wait((each.loaded for each in opened), left_s)
         return found | {where: _usable(found[where]) for where in new}
 
     def _find(

@@ -40,6 +40,7 @@ class Session:
 
     Attributes:
         member_id: The id that its member gave.
+        connection_number: The `Connection.number` of a native session.
         partitions: The partitions that it has fetched from, by topic and number.
         fetch: Its latest fetch.
         fetch_count: Rotates the partition that is served first.
@@ -56,6 +57,7 @@ class Session:
     __slots__ = (
         "__weakref__",
         "acknowledged",
+        "connection_number",
         "extra_records",
         "fetch",
         "fetch_count",
@@ -69,7 +71,8 @@ class Session:
         "suspect_in",
     )
 
-    def __init__(self, member_id: str = "") -> None:
+    def __init__(self, member_id: str = "", connection_number: int = 0) -> None:
+        self.connection_number = connection_number
         self.member_id = member_id
         self.partitions: dict[tuple[str, int], SharePartition] = {}
         self.fetch: PendingFetch | None = None
@@ -137,6 +140,13 @@ class Session:
                 if partition.has_suspects:
                     partition.wake()
         return results
+
+    def supersede(self) -> None:
+        """End the session without a failed attempt, because its member has reconnected."""
+        for partition in self.partitions.values():
+            if partition.is_ready:
+                partition.await_reclaim(self)
+        self.close(is_clean=True)
 
     def close(self, *, is_clean: bool) -> None:
         """End the fetch and the locks. Unless the end is clean, their attempts have failed."""
