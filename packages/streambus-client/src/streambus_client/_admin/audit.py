@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from streambus_client._network.operations import Call, Pause, refresh_metadata
+from streambus_client._network.operations import Call, Pause, refresh_metadata, response_timeout_s
 from streambus_client.errors import ClientError, error_for
 from streambus_protocol import AuditReader, ReadAuditRequest
 
@@ -80,9 +80,8 @@ def _read_chunk(
     while True:
         try:
             request = ReadAuditRequest(start, _CHUNK_BYTES)
-            response: ReadAuditResponse = yield Call(
-                address, request, session.options.request_timeout_s
-            )
+            timeout_s = response_timeout_s(session.options, backoff.failures, repeatable=True)
+            response: ReadAuditResponse = yield Call(address, request, timeout_s)
             if response.error:
                 raise error_for(response.error, str(address), response.detail or "")
         except ClientError as error:

@@ -19,7 +19,12 @@ from streambus_client._aio._pool import AsyncConnectionPool
 from streambus_client._aio._signal import Signal
 from streambus_client._aio._tasks import BackgroundTasks, current_loop
 from streambus_client._group.requests import leave, send_heartbeat
-from streambus_client._network.operations import Session, connect_timeout_s
+from streambus_client._network.operations import (
+    RESPONSE_TIMEOUT_S,
+    Call,
+    Session,
+    connect_timeout_s,
+)
 from streambus_client._queue.core import QueueCore
 from streambus_client.errors import (
     ClientClosedError,
@@ -28,7 +33,7 @@ from streambus_client.errors import (
     ProtocolViolationError,
     error_for,
 )
-from streambus_protocol import ApiKey, ErrorCode
+from streambus_protocol import ApiKey, ErrorCode, MetadataRequest
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -149,6 +154,8 @@ class QueueNetwork:
             self._dispatch()
             if fetcher.needs_metadata(now):
                 self._tasks.ensure_running(_METADATA, self._refresh_metadata)
+            for leader in fetcher.doubtful(now):
+                self._tasks.ensure_running(leader.address, self._try_other_connection, leader)
             self._is_woken = False
             for notify, holds in list(self.waiters.items()):
                 if holds():
@@ -167,7 +174,7 @@ class QueueNetwork:
                 fetcher.on_response(exchange, response.error or response.message, now)
         if (connection := channel.connection) is None:
             return
-        leader.reads = connection.core.reads
+        leader.on_reads(connection.core.reads, now)
         if connection.closed:
             error = error or ConnectionLostError(connection.name, "it was closed")
             fetcher.on_disconnect(leader, error, now)
@@ -207,6 +214,15 @@ class QueueNetwork:
                 self._collect(leader, channel, self._session.clock())
                 self.core.fetcher.on_disconnect(leader, error, self._session.clock())
             self.wake()
+
+    async def _try_other_connection(self, leader: Leader) -> None:
+        silent_since = leader.silent_since()
+        call = Call(leader.address, MetadataRequest(()), RESPONSE_TIMEOUT_S)
+        with contextlib.suppress(ClientError):  # a later step tries again
+            await self._leader_pool.for_leader_checks().call(call)
+            with self.lock:
+                if leader.silent_since() == silent_since:
+                    leader.reached_at = self._session.clock()
 
     async def _refresh_metadata(self) -> None:
         fetcher, clock, pause_s = self.core.fetcher, self._session.clock, _METADATA_PAUSE_S

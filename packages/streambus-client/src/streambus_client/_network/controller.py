@@ -65,6 +65,7 @@ def request_controller(
         deadline: When to give up, in seconds of the session's clock.
         done_code: The error code that means success if an earlier attempt may have taken effect.
         repeatable: Whether the request is idempotent: if so, the first attempts time out sooner.
+            If not, a metadata request first checks that the connection still works.
     """
     uncertain = False
     attempts = 0
@@ -85,9 +86,14 @@ def request_controller(
                     address, request, min(timeout_s, left_s), connect_s=connect_timeout_s(attempts),
                     leader_check=partial(_has_controller_changed, session, address), total_s=left_s,
                 )  # fmt: skip
-                attempts += 1
+                probe_s = response_timeout_s(session.options, attempts, repeatable=True)
+                attempts, is_sent = attempts + 1, False
                 try:
-                    response = yield call
+                    if not repeatable:  # it may run long, so its silence proves nothing
+                        yield call._replace(request=MetadataRequest(()), timeout_s=probe_s)
+                        left_s = max(deadline - session.clock(), 0.001)
+                    is_sent = True
+                    response = yield call._replace(total_s=left_s)
                     code, detail = code_of(response)
                     if not code or (uncertain and code == done_code):
                         return response
@@ -97,7 +103,7 @@ def request_controller(
                     if isinstance(error, NO_RESPONSE):
                         session.cluster.note_response(address, came=False)
                     failure = error
-                    uncertain = True
+                    uncertain |= is_sent
             if not failure.retriable:
                 raise failure
             session.cluster.controller = NO_NODE

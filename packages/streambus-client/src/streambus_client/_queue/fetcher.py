@@ -8,6 +8,8 @@ Rules:
     4. Only one leader may deliver suspects, which are records that may have crashed earlier
        members, until it has none left. So a record that crashes this member fails no other suspect.
     5. A new leader waits for this member's claim. So without demand, fetches of no records go on.
+    6. A silent connection is replaced early only if its broker responds on another. A paused broker
+       keeps its connection, because a lost one fails the attempts that are running.
 """
 
 from __future__ import annotations
@@ -17,6 +19,7 @@ from operator import attrgetter
 from typing import TYPE_CHECKING
 from zlib import crc32
 
+from streambus_client._backoff import FAILOVER_S
 from streambus_client._network.metadata import STALE_METADATA_CODES
 from streambus_client._network.operations import OVERDUE_S, refresh_metadata
 from streambus_client._queue.demand import HOLD_S
@@ -146,11 +149,27 @@ class QueueFetcher:
 
     # --- Requests ---------------------------------------------------------------------------------
 
+    def doubtful(self, now: float) -> list[Leader]:
+        """The silent connections whose brokers the I/O layer must try on another connection."""
+        return [
+            each
+            for each in self.leaders.values()
+            if each.reached_at
+            <= each.silent_since()
+            < now - FAILOVER_S * 2 ** min(each.failures, 4)
+        ]
+
     def expire(self, now: float) -> float:
         """End the connections whose requests have timed out; return when to plan again."""
         timeout_s = self._session.options.request_timeout_s + _WAIT_S
         for leader in list(self.leaders.values()):
-            if leader.has_timed_out(timeout_s, now):
+            silent_since = leader.silent_since()
+            if silent_since < now - _WAIT_S - OVERDUE_S:
+                self._session.waits.record(_wait_name(leader), "it is overdue", silent_since)
+            elif self._session.waits:
+                self._session.waits.finish(_wait_name(leader))
+            is_dead = silent_since < leader.reached_at < now - OVERDUE_S
+            if is_dead or leader.has_timed_out(timeout_s, now):
                 error = RequestTimedOutError(f"{leader.address} did not respond in time")
                 self.on_disconnect(leader, error, now)
         times = [at for at, _ in self._retries.values()]
@@ -304,8 +323,13 @@ class QueueFetcher:
         if leader.error is None:
             leader.error, self._is_stale = error, True
             del self.leaders[leader.address]
+            self._session.waits.finish(_wait_name(leader))
             self._ledger.on_disconnect(leader, error)
             if leader.in_flight or not leader.has_connected:  # brokers close idle connections
                 self._session.cluster.note_response(leader.address, came=False)
                 self.on_problem(leader.address, error, now)
             leader.in_flight.clear()
+
+
+def _wait_name(leader: Leader) -> str:
+    return f"a response from the queue's leader {leader.address}"

@@ -75,6 +75,8 @@ class Leader:
         has_backlog: Whether the last fetch returned records.
         started_at: When the program last started a record from this connection.
         reads: `Transfer.reads` of the connection, which the I/O layer keeps current.
+        heard_at: When a response, or a part of one, last arrived.
+        reached_at: When the broker last responded on another connection, while this one was silent.
         silence: The timeout of the requests in flight.
         round_trips_s: The latest response times, without those of long polls.
         fetch_records_max: The most records in the next fetch; a byte limit would not cut a batch.
@@ -95,6 +97,8 @@ class Leader:
     has_backlog: bool = False
     started_at: float = -math.inf
     reads: int = 0
+    heard_at: float = -math.inf
+    reached_at: float = -math.inf
     silence: SilenceTimer | None = None
     round_trips_s: deque[float] = field(default_factory=lambda: deque(maxlen=_ROUND_TRIP_SAMPLES))
     fetch_records_max: int = _FETCH_RECORDS_MAX
@@ -125,6 +129,7 @@ class Leader:
         if exchange is next(iter(self.in_flight)):
             self.silence = None
         del self.in_flight[exchange]
+        self.heard_at = now
         took_s, samples = now - exchange.sent_at, self.round_trips_s
         if exchange is not self.fetch or (samples and took_s < samples[-1]):
             samples.append(took_s)
@@ -141,6 +146,15 @@ class Leader:
         else:
             wanted = max(2 * count, self.fetch_records_max)
         self.fetch_records_max = min(wanted, _FETCH_RECORDS_MAX)
+
+    def on_reads(self, reads: int, now: float) -> None:
+        """Note the connection's progress."""
+        if reads != self.reads:
+            self.reads, self.heard_at = reads, now
+
+    def silent_since(self) -> float:
+        """Since when requests have waited without any progress, not counting a throttle."""
+        return max(self.waiting_since(), self.heard_at, self.fetch_at)
 
     def waiting_since(self) -> float:
         """The send time of the oldest request without a response; infinite without one."""
