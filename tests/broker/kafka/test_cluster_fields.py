@@ -106,7 +106,7 @@ def test_a_hanging_transaction_is_aborted_unless_it_was_committed(monkeypatch, o
         # An unclean election can leave such a batch, of which the coordinator has no record.
         stamp, flags = ProducerStamp(writer.id, 0, 0), BatchFlags.TRANSACTIONAL
         batch = encode_batch(
-            [b"v"], base_timestamp_ms=node.local_time_ms(), flags=flags, producer=stamp
+            [b"v"], base_timestamp_ms=node.time.latest_ms(), flags=flags, producer=stamp
         )
         replica = node.replicas[node.logs[writer.name, 0].partition_id]
         node.loop.call_soon_threadsafe(append_internal, node, replica, batch)

@@ -68,7 +68,7 @@ class BackupExpirer:
         from streambus_broker.backup.orphans import delete_orphans
         from streambus_broker.backup.repack import Repacker
 
-        node, backup, began_s = self._node, self._node.state.backup, self._node.steady_s()
+        node, backup = self._node, self._node.state.backup
 
         async def pace(size_bytes: int) -> None:
             if backup is None or node.state.backup != backup or not self._is_controller():
@@ -87,7 +87,7 @@ class BackupExpirer:
             return
         finally:
             self.delete_scratch_file()
-        ended = ManifestPosition(horizon.number, now_ms + int((node.steady_s() - began_s) * 1000))
+        ended = ManifestPosition(horizon.number, node.time.latest_ms())
         await repository.create(ended.name(PASSES), b"")
         try:
             with contextlib.suppress(_StoppedError):

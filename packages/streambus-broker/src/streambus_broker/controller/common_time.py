@@ -175,6 +175,19 @@ class ClusterClock:
             return self.latest_ms()
         return max(self._wall_ms(), self.latest_ms())
 
+    def next_in_series_ms(self, last_ms: int) -> int | None:
+        """The stamp for a series that cannot go back, such as restore points; None if unknown.
+
+        One stamp from the future would distort all later ones. So the estimate counts, unless the
+        series' last stamp shows that it is behind, or is negative for a new series.
+        """
+        if self._agreed is None or self._unmocked_ms() is not None:
+            return None
+        now = self._plausible()
+        if now.width_ms <= TOLERANCE_MS:
+            return now.earliest_ms
+        return now.time_ms if 0 <= last_ms <= now.time_ms + TOLERANCE_MS else now.latest_ms
+
     def mocked_ms(self) -> int | None:
         """The wall clock while a test mocks it; otherwise None."""
         return None if self._unmocked_ms() is None else self._wall_ms()

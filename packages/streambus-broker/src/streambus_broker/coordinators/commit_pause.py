@@ -64,7 +64,7 @@ class CommitGate:
         self.resume(pause_id)
         self._allowed.clear()
         self._timers[pause_id] = self._node.loop.call_later(duration_s, self.resume, pause_id)
-        since_ms = self._node.local_time_ms() - int(duration_s * 1000)
+        since_ms = self._node.time.latest_ms() - int(duration_s * 1000)
         try:
             async with asyncio.timeout(duration_s / 2):
                 coordinators = await self._get_coordinators()

@@ -289,7 +289,7 @@ class Coordinator:
         Raises:
             RefusedError: The change is invalid or cannot be stored; nothing changed.
         """
-        now_ms = self._node.local_time_ms()
+        now_ms = self._node.time.latest_ms()
         group = self._group(request.group)
         entries, results = claims.commit(
             group, request.member_id, request.claims, now_ms, self._log_end_offset
@@ -335,7 +335,7 @@ class Coordinator:
         share.check_usable(self.shard, name, kind, self._node.state.cluster.level)
         self._check_not_classic(name)
         self.follow_topics(name, topics)
-        catalogue, now_ms = self._catalogue(), self._node.local_time_ms()
+        catalogue, now_ms = self._catalogue(), self._node.time.latest_ms()
         partitions = (each for topic in topics for each in catalogue.topics[topic])
         new_from = catalogue.next_partition_id
         self._store_group_change(
@@ -382,7 +382,7 @@ class Coordinator:
         """Build and encode the entries that write a group's offsets; change nothing."""
         yield
         entries = build_entries(
-            self.shard.groups.get(name), name, offsets, self._node.local_time_ms()
+            self.shard.groups.get(name), name, offsets, self._node.time.latest_ms()
         )
         yield
         draft = prepare_entries(claims.mark_started(entries, self._catalogue().next_partition_id))
@@ -582,7 +582,8 @@ class Coordinator:
 
     def expire(self, retention_ms: int) -> Steps[None]:
         """Expire the offsets of groups that have been empty for ``retention_ms``."""
-        now_ms = self._node.local_time_ms()
+        if (now_ms := self._node.time.earliest_ms()) is None:
+            return
         for name in list(self.shard.groups):
             yield
             if self.is_leader and (group := self.shard.groups.get(name)):
@@ -646,7 +647,7 @@ class Coordinator:
                 "group", "member sessions expired", group=name, members=expired
             )
         self._resolve_patterns(group, sessions)
-        self._write(membership.mark_empty(group, self._node.local_time_ms()))
+        self._write(membership.mark_empty(group, self._node.time.latest_ms()))
         unstable = self.shard.transactions.unstable_partitions(name)
         placed = membership.rebalance(group, sessions, self._catalogue(), now_s, unstable)
         self._write(placed.entries)
@@ -736,7 +737,7 @@ class Coordinator:
         )
         if len(self.shard.groups) * COORDINATION_PARTITIONS >= self._node.config.groups_max:
             self._refuse_new_groups(entries)
-        batch = encode_batch(values, keys, base_timestamp_ms=self._node.clock_ms())
+        batch = encode_batch(values, keys, base_timestamp_ms=self._node.time.latest_ms())
         try:
             appended = append(self._node, self.replica, batch, ACKS_ALL)
         except StorageError as error:

@@ -167,7 +167,7 @@ class CoordinatorService:
 
     def describe_overdue_marker(self) -> str | None:
         """Describe a partition whose transaction marker is overdue; None if there is none."""
-        now_ms = self._node.local_time_ms()
+        now_ms = self._node.time.latest_ms()
         for each in self.transactions():
             if each.state is not State.OPEN and now_ms - each.ended_ms >= MARKER_OVERDUE_MS:
                 _, topic, partition = each.partitions[0]

@@ -138,7 +138,7 @@ class ProduceCall(OrderedCall):
         self.unpacking_s = 0.0
         self._node = node
         self._codec = codec
-        self._ahead_ms = node.clock_ms() + _AHEAD_MS_MAX  # only later timestamps need a check
+        self._ahead_ms = node.time.latest_ms() + _AHEAD_MS_MAX  # only later timestamps need a check
         self._batches, outline = codec.read(frame)
         self._count, self._next = len(self._batches), 0
         self._outlines = [(outline, 0, self._count)]  # each merged request and its batch indexes
@@ -316,7 +316,7 @@ class ProduceCall(OrderedCall):
     def _check_limits(self, log: PartitionLog, stored: bytes) -> None:
         """Apply `check_limits` with Kafka's defaults. Unlike the append, this names the records."""
         node, settings, header = self._node, log.settings, read_batch_header(stored)
-        now_ms = node.arrival_ms()
+        now_ms = node.time.arrival_ms()
         if (
             header.max_timestamp_ms > now_ms + _AHEAD_MS_MAX
             # Below this level, the limit could not be lifted.

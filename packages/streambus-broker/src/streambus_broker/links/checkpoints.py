@@ -132,7 +132,7 @@ class Checkpointer:
         """Request the next checkpoint unless one is pending; report a stale stored checkpoint."""
         node, link, stored = self._node, self._link, self.stored
         now_ms, copies = (
-            node.local_time_ms(),
+            node.time.latest_ms(),
             [topic for topic, _ in link.mirror_topics(node.state)],
         )
         # A leader that has responded knows that the link is atomic, and tags the batches it copies.

@@ -80,7 +80,7 @@ class MirrorPartition:
         self.replica = replica
         # Until the copy catches up under this leader, estimate the lag from its newest record.
         newest_ms = replica.stored.log.max_timestamp_ms
-        age_ms = 0 if newest_ms < 0 else max(0, node.local_time_ms() - newest_ms)
+        age_ms = 0 if newest_ms < 0 else max(0, node.time.now_ms() - newest_ms)
         self.lag = LagTracker(node.steady_s() - age_ms / 1000)
         self.problem: str | None = None
         self.retry_at_s = self.last_append_s = 0.0

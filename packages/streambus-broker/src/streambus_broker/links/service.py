@@ -122,7 +122,7 @@ class LinkService:
             status = await self._local.collect_progress(name)
             if name in state.links:
                 conflicts = self.running[name].conflicts if name in self.running else {}
-                link, now_ms = Link(name, state.links[name]), self._node.local_time_ms()
+                link, now_ms = Link(name, state.links[name]), self._node.time.latest_ms()
                 found.append(describe_link(state, link, status, conflicts, now_ms))
         return DescribeLinksResponse(tuple(found))
 
@@ -186,7 +186,7 @@ class LinkService:
             if not offsets or _has_members(coordinator, group):
                 return
             if are_settings_copied:
-                coordinator.store(sync_queue(group, queue.kind, offsets, node.local_time_ms()))
+                coordinator.store(sync_queue(group, queue.kind, offsets, node.time.latest_ms()))
                 coordinator.sessions(name)  # so that it follows added and deleted partitions
                 await coordinator.committed()
             elif changes := setting_changes(node.state, group, queue):
@@ -199,7 +199,7 @@ class LinkService:
                 event = "the source's consumer group is not copied: a queue has its name here"
                 self._node.cluster_logger.warning("link", event, group=name, sparse=True)
             elif not _has_members(coordinator, group):
-                entries = sync_offsets(group, own, self._node.local_time_ms())
+                entries = sync_offsets(group, own, self._node.time.latest_ms())
                 coordinator.store(mark_started(entries, self._node.state.cluster.next_partition_id))
 
     def _clamp_offsets(self, coordinator: Coordinator, names: Sequence[str]) -> None:

@@ -375,6 +375,7 @@ def next_mark(
     settings: TopicSettings,
     now_ms: int,
     tombstones_from: int | None = None,
+    latest_ms: int = 0,
 ) -> CompactionMark | None:
     """Decide whether the leader should schedule a compaction now.
 
@@ -383,8 +384,9 @@ def next_mark(
         last: The log's newest compaction instruction (mark).
         dirty_range: The log's dirty part.
         settings: The topic's settings.
-        now_ms: The time.
+        now_ms: The earliest plausible time.
         tombstones_from: Tombstones from this offset on are kept, whatever their age.
+        latest_ms: The latest plausible time, from which the age of new tombstones counts.
 
     Returns:
         The new mark, without its offset; None if no compaction is due.
@@ -401,7 +403,7 @@ def next_mark(
     is_overdue = 0 <= lag_ms < now_ms - dirty_range.since_ms
     drops_tombstones = forget_to > last.forget_to and state.deletions > 0
     if is_dirty and (enough or is_overdue):
-        history = extend_history(last.history, now_ms, dirty_range.stop, settings)
+        history = extend_history(last.history, max(now_ms, latest_ms), dirty_range.stop, settings)
         return CompactionMark(-1, dirty_range.stop, forget_to, history)
     return CompactionMark(-1, last.clean_to, forget_to, last.history) if drops_tombstones else None
 
@@ -422,6 +424,6 @@ def extend_history(
     retention_ms = settings.delete_retention_ms
     old = [each for each in history if each[0] <= now_ms - retention_ms]
     kept = [*old[-1:], *history[len(old) :]]
-    if len(kept) > 1 and now_ms - kept[-2][0] < retention_ms / _HISTORY_PARTS:
+    if len(kept) > 1 and 0 <= now_ms - kept[-2][0] < retention_ms / _HISTORY_PARTS:
         kept.pop()  # merged into the new entry, which only delays the removal of tombstones
     return (*kept, (now_ms, clean_to))

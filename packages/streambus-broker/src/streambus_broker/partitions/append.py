@@ -110,7 +110,7 @@ def append(node: Node, replica: Replica, batch: bytes | memoryview, acks: int) -
     if log.rewrite is not None:
         if log.settings.schema_validation != "off":
             node.schema_check.check(log.topic, log.settings, batch)
-        now_ms = node.arrival_ms()
+        now_ms = node.time.arrival_ms()
         batch = log.rewrite(bytes(batch), header, now_ms)
         header = read_batch_header(batch)
         if log.settings.message_timestamp_type == "append_time":

@@ -70,7 +70,7 @@ def compact_to(node: Node, replica: Replica, extent: CompactionExtent) -> None:
     clean_to, forget_to = extent.union(last.extent)
     history = last.history
     if clean_to > last.clean_to:
-        history = extend_history(history, node.arrival_ms(), clean_to, log.settings)
+        history = extend_history(history, node.time.arrival_ms(), clean_to, log.settings)
     publish_mark(node, replica, CompactionMark(-1, clean_to, forget_to, history))
 
 

@@ -92,7 +92,7 @@ class Compactor:
             CompactionError: Some partitions could not be compacted; all others were.
         """
         node, problems = self._node, []
-        now_ms = node.retention_now_ms() if node.is_caught_up else None
+        now_ms = node.time.earliest_ms() if node.is_caught_up else None
         for replica in replicas:
             log = replica.stored.log
             try:
@@ -145,7 +145,15 @@ class Compactor:
         limit = stored.store.compactable_extent(log)
         dirty_range = stored.store.dirty_range(log, min(stop, limit.clean_to), now_ms)
         tombstones_from = min([limit.forget_to, *lagging_offsets])
-        mark = next_mark(compaction, last, dirty_range, log.settings, now_ms, tombstones_from)
+        mark = next_mark(
+            compaction,
+            last,
+            dirty_range,
+            log.settings,
+            now_ms,
+            tombstones_from,
+            self._node.time.latest_ms(),
+        )
         if mark is not None:
             publish_mark(self._node, replica, mark)
 

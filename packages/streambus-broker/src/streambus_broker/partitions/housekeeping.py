@@ -54,7 +54,7 @@ class Housekeeping:
         node = self._node
         if not node.is_caught_up:
             return
-        now_ms = node.retention_now_ms()
+        now_ms = node.time.earliest_ms()
         logs, rest_s = list(node.logs.values()), 0.0
         share_s = node.config.retention_check_ms / 1000 / 2 / max(len(logs), 1)
         for log in logs:

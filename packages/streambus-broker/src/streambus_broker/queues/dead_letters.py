@@ -163,7 +163,9 @@ class DeadLetterWriter:
                 ProducerStamp(transaction, 0, 0),
                 node.settings.of_topic(topic).max_message_bytes,
             )
-            batches = tuple(encode_letters([*letters.values()], stamp, limit, node.arrival_ms()))
+            batches = tuple(
+                encode_letters([*letters.values()], stamp, limit, node.time.arrival_ms())
+            )
         for encoded in batches:
             check_settings(node, topic, encoded)
         partition = owner.partition % len(topic.partitions)

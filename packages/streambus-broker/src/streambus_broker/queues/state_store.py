@@ -203,7 +203,7 @@ class StateStore:
     def _close(
         self, coordinator: Coordinator, group: Group, partition_id: int, final: QueueTotals | None
     ) -> None:
-        entries = queue_topics.close(group, partition_id, final, self._node.local_time_ms())
+        entries = queue_topics.close(group, partition_id, final, self._node.time.latest_ms())
         _store(coordinator, group, partition_id, entries)
 
 

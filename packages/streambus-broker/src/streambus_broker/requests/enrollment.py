@@ -62,7 +62,7 @@ class EnrollmentApi:
                     ErrorCode.INVALID_REQUEST, "a token is valid for at most seven days"
                 )
             text = TokenText.generate(authorities, node.random)
-            now_ms = node.clock_ms()
+            now_ms = node.time.now_ms()
             expires_ms = now_ms + request.lasts_ms
             digest = hash_secret(text.secret)
             brokers = tuple(dict.fromkeys(request.brokers))
@@ -83,7 +83,7 @@ class EnrollmentApi:
                 return await self._forward(call, request)
             await self._verify_token(call, request)
             key = hashlib.sha256(request.request).digest()
-            now_ms = self._node.clock_ms()
+            now_ms = self._node.time.now_ms()
             used = UseJoinToken(request.token_id, request.broker_id, key, now_ms)
             await self._quorum.propose(used)
             owner = Principal(credentials.principal.domain, BROKER, str(request.broker_id))

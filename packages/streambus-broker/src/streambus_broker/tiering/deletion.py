@@ -79,12 +79,15 @@ class Deletion:
         context.report("owner", None)
         if self._claim != tier.claim:  # another controller or `tier start` came between
             self._marks, self._renewed_s = None, -math.inf
-        now_ms, old = node.retention_now_ms(), last.mark
+        now_ms, old = node.time.earliest_ms(), last.mark
+        mark_ms = node.time.latest_ms()
+        if old is not None and old.time_ms > mark_ms + node.config.tier_delete_delay_ms:
+            old = None  # its clock was ahead: begin the delay again
         is_due = now_ms is not None and not self._marks and (
             old is None or now_ms - old.time_ms >= node.config.tier_delete_delay_ms
         )  # fmt: skip
         if is_due or node.steady_s() - self._renewed_s >= _RENEW_S:
-            new = await self._ownership.renew(tier, names, last, now_ms if is_due else None)
+            new = await self._ownership.renew(tier, names, last, mark_ms if is_due else None)
             self._claim, self._renewed_s = tier.claim + 1, node.steady_s()
             if is_due and old and new:
                 self._marks, self._after = (old, new), ""

@@ -189,7 +189,7 @@ class _Rebuild:
             manifest = manifest.extended(name, segment, epochs)
             if len(manifest.segments) == SEGMENTS_MAX or segment is segments[-1]:
                 token = self._tier.claim << CLAIM_SHIFT | node.random.getrandbits(CLAIM_SHIFT)
-                parts = self._name._replace(created_ms=node.clock_ms(), token=token)
+                parts = self._name._replace(created_ms=node.time.latest_ms(), token=token)
                 name = str(parts._replace(offset=segment.end_offset))
                 await self._repository.write_manifest(name, manifest)
         return name

@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 def wanted_local_start(node: Node, log: PartitionLog) -> int:
     """The first offset that local retention would keep; raises `StorageError`."""
     limits = log.settings.local_retention_ms, log.settings.local_retention_bytes
-    expiry = expiry_of(*limits, node.retention_now_ms(), log.size_bytes)
+    expiry = expiry_of(*limits, node.time.earliest_ms(), log.size_bytes)
     return node.store.start_after(log, expiry)[0]
 
 
@@ -130,7 +130,7 @@ class Retention:
             self._delete_before(log, expired_end(extents, self._total_expiry(log, size_bytes)))
 
     def _total_expiry(self, log: PartitionLog, size_bytes: int) -> Expiry:
-        settings, now_ms = log.settings, self._node.retention_now_ms()
+        settings, now_ms = log.settings, self._node.time.earliest_ms()
         if settings.importing or "delete" not in settings.cleanup_policy:
             return Expiry(None, None)
         return expiry_of(settings.retention_ms, settings.retention_bytes, now_ms, size_bytes)

@@ -134,7 +134,7 @@ class Uploader:
             return stop
         last = parse_name(log.remote.manifest) if log.remote else None
         interval_ms = 0 if node.disk.is_low else node.config.tier_upload_interval_ms
-        if last is not None and abs(node.clock_ms() - last.created_ms) < interval_ms:
+        if last is not None and abs(node.time.latest_ms() - last.created_ms) < interval_ms:
             return None
         return stop if ready_bytes and wanted_local_start(node, log) > start else None
 
@@ -198,6 +198,6 @@ class Uploader:
         return None
 
     def _name(self, log: PartitionLog, kind: str, offset: int, claim: int) -> str:
-        now_ms = self._node.clock_ms()
+        now_ms = self._node.time.latest_ms()
         token = claim << CLAIM_SHIFT | self._node.random.getrandbits(CLAIM_SHIFT)
         return str(ObjectName(log.partition_id, kind, log.leader_epoch, offset, now_ms, token))

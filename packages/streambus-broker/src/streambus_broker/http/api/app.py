@@ -88,7 +88,7 @@ class RecordsApi:
         if found is None:
             return _json_response(200, DOCUMENT)
         schemas = WRITE if request.method == "POST" else READ if found[2] == "records" else FOLLOW
-        query = parse_query(request.scope["query_string"], schemas, self._broker.node.clock_ms())
+        query = parse_query(request.scope["query_string"], schemas, self._broker.node.time.now_ms())
         gateway = Gateway(self._broker, self._peers, request, found[1], query)
         if schemas is WRITE:
             return await self._write(gateway, request)

@@ -88,9 +88,10 @@ class Write:
         gateway, node, query = self._gateway, self._gateway.node, self._gateway.query
         topic = await gateway.retry(partial(gateway.find_topic, create=True))
         settings = node.settings.of_topic(topic)
-        arrival_ms, key_bytes = node.arrival_ms(), len((query["key"] or "").encode())
+        now_ms, key_bytes = node.time.now_ms(), len((query["key"] or "").encode())
         available = [number for number, each in enumerate(topic.partitions) if each.leader >= 0]
-        keyless, now_ms = node.random.choice(available or [0]), node.clock_ms()
+        keyless = node.random.choice(available or [0])
+        timestamp_ms = node.time.mocked_ms() or node.time.latest_ms()
         bytes_max = min(
             settings.max_message_bytes,
             node.config.request_bytes_max - _ENVELOPE_BYTES,
@@ -98,13 +99,13 @@ class Write:
 
         def encode() -> dict[int, list[Batch]]:
             """Parse and encode in one step, so that no waiting request holds parsed records."""
-            records = parse_body(body, media_type, query, arrival_ms, settings.delay_ms_max)
+            records = parse_body(body, media_type, query, now_ms, settings.delay_ms_max)
             if len(body) + len(records) * key_bytes > node.config.request_bytes_max:
                 detail = "with the key in each record, the request exceeds request_bytes_max"
                 raise RefusedError(ErrorCode.FRAME_TOO_LARGE, detail)
             placed = place(records, len(topic.partitions), query["partitioner"], keyless)
             return {
-                partition: list(encode_batches(records, indexes, bytes_max, now_ms))
+                partition: list(encode_batches(records, indexes, bytes_max, timestamp_ms))
                 for partition, indexes in placed.items()
             }
 

@@ -219,7 +219,7 @@ async def _events(console: Console, page: PageRequest) -> AsyncIterator[str]:
                     lines = await rows(page, topic.name, search.text, records) if records else []
                     del records  # a stalled browser must not keep them
                 if lines:
-                    page.now_ms = page.broker.node.clock_ms()
+                    page.now_ms = page.broker.node.time.now_ms()
                     text = await console.render("rows", page, {"records": lines, "opened": ""})
                     reported_s, event_id = loop.time(), tail.place
                     yield f"id: {event_id}\ndata: {json.dumps(text)}\n\n"

@@ -55,7 +55,7 @@ class PageRequest:
         address = request.client.host if request.client else ""
         self.connection = LocalConnection(broker, self.caller, address)
         self.reader = PartitionReader(broker, self.connection)
-        self.now_ms = broker.node.clock_ms()
+        self.now_ms = broker.node.time.now_ms()
         self.began_s = broker.node.loop.time()
         self.turn = TimeSlice(broker.node.server, broker.node.steady_s)
 

@@ -96,7 +96,7 @@ class PartitionReader:
     """
 
     def __init__(self, broker: BrokerView, connection: LocalConnection) -> None:
-        self.began_ms = broker.node.clock_ms()
+        self.began_ms = broker.node.time.now_ms()
         self.unreachable_wait_s = 0.0
         self.download_wait_s = 2 * DOWNLOAD_WAIT_S
         self._waited_until_s = 0.0

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 def backup_metrics(broker: BrokerView) -> Iterator[Metric]:
     """Yield the uploaded bytes, and on the controller also the backup's progress."""
-    backup_coordinator, now_ms = broker.conductor, broker.node.local_time_ms()
+    backup_coordinator, now_ms = broker.conductor, broker.node.time.now_ms()
     yield CounterMetricFamily(
         "streambus_backup_saved_bytes",
         "Bytes of batches that this broker has saved.",

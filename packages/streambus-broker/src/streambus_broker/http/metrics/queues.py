@@ -30,7 +30,7 @@ def queue_metrics(broker: BrokerView) -> Steps[list[Metric]]:
     ages = gauge("oldest_age_seconds", "Age of the first unfinished record, even a delayed one.")
     limits = gauge("limit_reached", "1 for the limit that stops new deliveries, if any.", "limit")
     failing = gauge("write_failing", "1 while state or dead letters cannot be written.")
-    now_ms = broker.node.clock_ms()
+    now_ms = broker.node.time.now_ms()
     for group, status in broker.queues.statuses():
         yield
         key = [group, status.topic, str(status.partition)]

@@ -29,7 +29,7 @@ def transaction_metrics(broker: BrokerView) -> Iterator[Metric]:
     yield states
     oldest_s = 0.0
     if began_ms:
-        oldest_s = max(0.0, (broker.node.local_time_ms() - min(began_ms)) / 1000)
+        oldest_s = max(0.0, (broker.node.time.latest_ms() - min(began_ms)) / 1000)
     yield GaugeMetricFamily(
         "streambus_transaction_open_seconds_max",
         "Age of the oldest open transaction.",

@@ -90,7 +90,7 @@ class ListTransactions(_FilteredRequest):
             for name, producer in known.producers.items():
                 number = producer.transaction_id
                 value = _last_transaction(known, producer)
-                age_ms = 0 if value is None else max(0, self.node.local_time_ms() - value.began_ms)
+                age_ms = 0 if value is None else max(0, self.node.time.latest_ms() - value.began_ms)
                 if (
                     (not states or _state(value) in states)
                     and (not ids or number in ids)

@@ -295,7 +295,7 @@ class KafkaGroups:
         generations = {
             each: mixed.classic_state(stored, each).generation for each in stored.members
         }
-        now_ms = self._node.local_time_ms()
+        now_ms = self._node.time.latest_ms()
         entries = store_generation(stored, group.name, CONSUMER, last, now_ms, last.generation)
         group.coordinator.change_members(group.name, entries + leave(stored, list(generations)))
         group = group._replace(classic=ClassicGroup.restore(CONSUMER, last, self.now_s))
@@ -423,7 +423,7 @@ class KafkaGroups:
         coordinator, name, classic = group
         if not classic.has_updates:
             return
-        known, now_ms = coordinator.shard.groups.get(name), self._node.local_time_ms()
+        known, now_ms = coordinator.shard.groups.get(name), self._node.time.latest_ms()
         coordinator.store(
             store_generation(
                 known, name, classic.kind, classic.last_generation(), now_ms, classic.generation
