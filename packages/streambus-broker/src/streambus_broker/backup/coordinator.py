@@ -229,7 +229,7 @@ class BackupCoordinator:
         A point that may contain partial transactions is skipped if a consistent point may follow
         soon.
         """
-        now_s, now_ms = self._node.loop.time(), self._node.retention_now_ms()
+        now_s, now_ms = self._node.loop.time(), self._node.time.next_in_series_ms(ledger.last_ms)
         if is_exact:
             self._inexact_since_s = None
         elif self._inexact_since_s is None:
@@ -504,7 +504,7 @@ class BackupCoordinator:
         backup, repository, ledger = self._node.state.backup, self._repository, self.ledger
         if not self._is_active() or backup is None or repository is None or ledger is None:
             return
-        now_ms = self._node.retention_now_ms()
+        now_ms = self._node.time.earliest_ms()
         if backup.keep_ms < 0 or now_ms is None:
             self._kept.pop(_EXPIRED, None)
             return

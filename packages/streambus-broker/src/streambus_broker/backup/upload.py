@@ -201,7 +201,7 @@ class Uploader:
         try:
             repository = await self._repository_at(request.url)
             node = self._node
-            prefix = f"{node.local_time_ms():014}-{node.config.node_id}"
+            prefix = f"{node.time.latest_ms():014}-{node.config.node_id}"
             builder = repository.begin_object(f"{DATA}/{prefix}-{node.random.getrandbits(48):012x}")
             pieces, failure = await self._collect_batches(request.spans, request.bytes_max, builder)
             code, detail = (failure.code, failure.detail) if failure else (0, None)
