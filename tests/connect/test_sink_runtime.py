@@ -22,7 +22,12 @@ class NamingSink(RowSink):
         super().write(batches, old, new)
 
 
-BOTH = pytest.mark.parametrize("plugin", [SINK, f"{__name__}:NamingSink"])
+class OrderedSink(RowSink):
+    record_order = "timestamp"
+
+
+ORDERED = f"{__name__}:OrderedSink"
+BOTH = pytest.mark.parametrize("start", [SINK, f"{__name__}:NamingSink"], indirect=True)
 
 
 @pytest.fixture
@@ -30,10 +35,10 @@ def events(tmp_path):
     return Events(tmp_path)
 
 
-@pytest.fixture
-def start(pipeline, events):
+@pytest.fixture(params=[SINK, ORDERED], ids=["by partition", "merged"])
+def start(request, pipeline, events):
     def started(**settings):
-        defaults = {"type": SINK, "path": events.path, "topics": ["t"]}
+        defaults = {"type": request.param, "path": events.path, "topics": ["t"]}
         return pipeline.start(pipeline.sink(**defaults | settings))
 
     return started
@@ -70,11 +75,11 @@ def test_fingerprint_is_a_stored_format():
 
 
 @BOTH
-def test_invalid_records_are_isolated(pipeline, events, start, plugin):
+def test_invalid_records_are_isolated(pipeline, events, start):
     invalid = [0, 17, 18, 49]
     values = [None if each in invalid else b"%d" % each for each in range(50)]
     pipeline.produce("t", values)
-    running = start(type=plugin, dead_letters="dead")
+    running = start(dead_letters="dead")
     running.wait(lambda: events.execute("select next from positions") == [(50,)])
     assert events.values() == list(filter(None, values))
     origins = list(map(dead_letter_origin, pipeline.records("dead")))
@@ -83,10 +88,10 @@ def test_invalid_records_are_isolated(pipeline, events, start, plugin):
 
 
 @BOTH
-def test_invalid_record_stops_the_sink_after_its_predecessors(pipeline, events, start, plugin):
+def test_invalid_record_stops_the_sink_after_its_predecessors(pipeline, events, start):
     pipeline.produce("t", [*numbers(11), None, b"later"])
     for _ in range(2):
-        assert "offset 11 of t[0]" in start(type=plugin).wait_for("failed").error
+        assert "offset 11 of t[0]" in start().wait_for("failed").error
         assert events.values() == numbers(11)
 
 
@@ -175,6 +180,7 @@ def test_first_start_uses_the_groups_offset_and_says_so(pipeline, events, start)
     assert "offset 6" in running.status.warnings[0]
 
 
+@pytest.mark.parametrize("start", [SINK], indirect=True)
 def test_rebalance_keeps_buffered_records(pipeline, events, start):
     pipeline.admin.create_topic("t", partitions=4)
     pipeline.produce("t", numbers(100), numbers(100))
@@ -234,3 +240,45 @@ def test_compaction_and_a_deleted_group_are_no_gap(pipeline, events, start):
     wait_until(lambda: pipeline.values("t") == numbers(6, 9))
     drain(start, 3)
     assert events.values() == numbers(3) + numbers(6, 9)
+
+
+@pytest.mark.parametrize("start", [ORDERED], indirect=True)
+def test_tasks_keep_a_topics_order_through_added_partitions_and_failover(pipeline, events, start):
+    sent = []
+
+    def send(partitions, size_bytes=0):
+        for partition in partitions:
+            sent.append(b"%d" % len(sent))
+            time_ms = 4 * 10**12 // 3 + len(sent)
+            key = bytes(size_bytes)
+            pipeline.producer.send(
+                "t", sent[-1], key=key, partition=partition, timestamp_ms=time_ms
+            )
+
+    def is_done():
+        group = pipeline.admin.describe_group("connect-out")
+        return sum(each.offset or 0 for each in group.partitions) == len(sent)
+
+    pipeline.admin.create_topic("t", partitions=3, config={"retention_ms": -1})
+    send([2] * 12 + [1] * 8 + [0, 2, 1] * 3, 400_000)  # the waiting partitions are paused
+    tasks = [start(), start()]
+    for each in tasks:
+        each.wait_for("running")
+    pipeline.admin.alter_topic("t", partitions=5)
+    for partitions in ([4], [3], [2, 4, 0, 3, 1] * 3):
+        send(partitions)
+        tasks[0].wait(is_done)
+    other, owner = sorted(tasks, key=lambda each: each.status.records)
+    owner.stop()
+    send([4, 3, 2, 1, 0])
+    other.wait(is_done)
+    assert events.values() == sent
+
+
+def test_only_replays_for_other_groups_are_skipped(pipeline, events, start):
+    pipeline.admin.create_topic("t")
+    for group, topic in [(b"connect-out", b"t"), (b"a", b"forwarded"), (b"b", b"t"), (b"c", None)]:
+        headers = [("streambus.replay.group", group), ("streambus.replay.topic", topic)]
+        pipeline.producer.send("t", group, headers=headers)
+    start().wait(lambda: events.execute("select next from positions") == [(4,)])
+    assert events.values() == [b"connect-out", b"a"]

@@ -95,3 +95,19 @@ def test_copied_schema_with_foreign_keys_and_triggers_ends_equal(pipeline, datab
     pipeline.records("in.public.orders", 1)
     pipeline.start(file)
     pipeline.start(file).wait(lambda: rows("copy") == expected)
+
+
+def test_respelled_keys_and_moved_unique_values_cross_partitions(pipeline, database):
+    columns = "(id numeric primary key, seat int unique)"
+    database.execute(f"create schema copy; create table t {columns}; create table copy.t {columns}")
+    database.execute("insert into t select i, i from generate_series(1, 20) i")
+    file = pipeline.source(type="postgres", url=database.url, tables=["public.t"], partitions=3)
+    pipeline.start(file).wait_for_records(20)
+    database.execute("delete from t; insert into t select i + 20, i from generate_series(1, 20) i")
+    database.execute("update t set id = id * 1.0")
+    pipeline.records("in.public.t", 140)
+    settings = {"table": "copy.t", "mode": "cdc", "flush_bytes": 1}
+    file = pipeline.sink(type="sql", url=database.url, topics=["in.*"], **settings)
+    pipeline.start(file).wait_for_records(140)
+    query = "select t::text from {}.t order by 1"
+    assert database.execute(query.format("copy")) == database.execute(query.format("public"))

@@ -238,11 +238,15 @@ class Sink(Plugin, ABC):
         flush_ms: The default for how long records are collected before a ``write``.
         flush_bytes: The default for how many bytes are collected, over all partitions.
         writes_by_topic: Whether each ``write`` gets one topic, because topics commit separately.
+        record_order: The order of a topic's records. ``partition`` keeps only each partition's.
+            With ``timestamp`` or ``source``, one task merges all partitions, by the records'
+            timestamps or by the positions in Debezium's envelopes. A constructor may set it.
     """
 
     flush_ms: ClassVar[int] = 50
     flush_bytes: ClassVar[int] = 4 * 1024 * 1024
     writes_by_topic: ClassVar[bool] = False
+    record_order: Literal["partition", "timestamp", "source"] = "partition"
 
     @abstractmethod
     def positions(self, partitions: list[TopicPartition]) -> Positions:

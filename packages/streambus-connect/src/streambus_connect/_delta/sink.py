@@ -41,6 +41,8 @@ class DeltaSink(LakeSink):
             raise ConfigError("path", f'needs a table for each topic; set path = "{path}"')
         self._tables: dict[str, Table] = {}
         self._periods: dict[str, int] = {}
+        if settings.mode == "cdc":
+            self.record_order = "source"
 
     def _period(self) -> int:
         """Compaction follows the wall clock, so that restarts do not postpone it."""

@@ -146,8 +146,8 @@ class RowReader:
         return None
 
     def last_keys(self, batches: Sequence[RecordColumns]) -> list[Any]:
-        """The key of each batch's last record."""
-        batches = [each for each in batches if each.keys]
+        """The key of each partition's last record."""
+        batches = list({each[:2]: each for each in batches if each.keys}.values())
         origins = [(each.topic, each.partition, each.offsets[-1]) for each in batches]
         return self._decode("key", origins, [each.keys[-1] for each in batches], _parse_key)
 

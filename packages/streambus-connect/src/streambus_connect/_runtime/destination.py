@@ -101,12 +101,12 @@ class Destination:
         """
         pending = [(batches, target)]
         if self._sink.writes_by_topic:
+            by_topic: dict[str, list[RecordColumns]] = {where.topic: [] for where in target}
+            for batch in batches:
+                by_topic[batch.topic].append(batch)
             pending = [
-                (
-                    [each for each in batches if each.topic == topic],
-                    {where: each for where, each in target.items() if where.topic == topic},
-                )
-                for topic in {where.topic for where in target}
+                (records, {where: each for where, each in target.items() if where.topic == topic})
+                for topic, records in by_topic.items()
             ]
         while pending:
             batches, target = pending.pop()

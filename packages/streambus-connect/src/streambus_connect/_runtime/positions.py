@@ -24,12 +24,12 @@ _HASH_BITS = 40
 def positions_after(batches: Iterable[RecordColumns]) -> dict[TopicPartition, Position]:
     """The position directly after the last record of each partition."""
     found = {}
-    for where, batch in {TopicPartition(*each[:2]): each for each in batches}.items():
+    for where, batch in {each[:2]: each for each in batches}.items():
         key = batch.keys[-1] or b""
         digest = xxh3_64(b"%d %d %b" % (batch.timestamps_ms[-1], len(key), key))
         digest.update(batch.values[-1] or b"")
         fingerprint = 1 << _HASH_BITS | digest.intdigest() >> (64 - _HASH_BITS)
-        found[where] = Position(batch.offsets[-1] + 1, fingerprint)
+        found[TopicPartition(*where)] = Position(batch.offsets[-1] + 1, fingerprint)
     return found
 
 

@@ -25,7 +25,8 @@ def input_topics(task: Task) -> tuple[list[str], list[str]]:
     return topics, [x for x in options.topics if not any(fnmatchcase(each, x) for each in topics)]
 
 
-def _group_partitions(task: Task) -> dict[TopicPartition, GroupPartitionInfo]:
+def group_partitions(task: Task) -> dict[TopicPartition, GroupPartitionInfo]:
+    """The offset and the lag of each partition of a connector's group."""
     try:
         group = task.admin.describe_group(task.connector.group)
     except GroupNotFoundError:
@@ -35,7 +36,7 @@ def _group_partitions(task: Task) -> dict[TopicPartition, GroupPartitionInfo]:
 
 def group_offsets(task: Task) -> dict[TopicPartition, int]:
     """The committed offsets of a connector's group."""
-    return {where: x.offset for where, x in _group_partitions(task).items() if x.offset is not None}
+    return {where: x.offset for where, x in group_partitions(task).items() if x.offset is not None}
 
 
 def measure(task: Task) -> None:
@@ -48,7 +49,7 @@ def measure(task: Task) -> None:
             status.retained_bytes, status.warnings = None if size is None else int(size), ()
             return
         topics, missing = input_topics(task)
-        lags = {where: x.lag for where, x in _group_partitions(task).items() if x.lag is not None}
+        lags = {where: x.lag for where, x in group_partitions(task).items() if x.lag is not None}
         retained = retained_offsets(task.admin, *topics)
         status.lag = sum(lags.get(where, len(offsets)) for where, offsets in retained.items())
         status.warnings = tuple(f"{NO_TOPIC} {each}; waiting for one" for each in missing)

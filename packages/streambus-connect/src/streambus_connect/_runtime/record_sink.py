@@ -21,6 +21,7 @@ from streambus_connect._runtime.destination import (
     invalid_record_error,
     verify_positions,
 )
+from streambus_connect._runtime.replays import is_foreign_replay
 from streambus_connect.errors import ConfigError, FatalError, InvalidRecordError
 
 if TYPE_CHECKING:
@@ -150,7 +151,8 @@ class _Attempt:
 
     def _handle(self, record: Record) -> None:
         """Raise only `Postpone`, which is silent and has no limit, or `GiveUp`."""
-        if not self._options.reads(record.topic):
+        group = self._task.connector.group
+        if not self._options.reads(record.topic) or is_foreign_replay(record, group):
             return
         task, began_at = self._task, self._begin()
         try:

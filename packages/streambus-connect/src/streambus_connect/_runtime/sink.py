@@ -11,13 +11,17 @@ import time
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
+from streambus_client import TopicPartition
 from streambus_client.errors import PartitionLostError
 from streambus_connect._plugin import Position
 from streambus_connect._runtime.destination import Destination, gap_error, initial_positions
 from streambus_connect._runtime.positions import advanced, positions_after
+from streambus_connect._runtime.replays import without_foreign_replays
 
 if TYPE_CHECKING:
-    from streambus_client import Producer, RecordColumns, TopicPartition
+    from collections.abc import Mapping
+
+    from streambus_client import Producer, RecordColumns
     from streambus_connect._config.options import BatchSinkOptions
     from streambus_connect._plugin import Sink
     from streambus_connect._runtime.task import Task
@@ -29,20 +33,17 @@ _RECORD_OVERHEAD_BYTES, _BATCH_OVERHEAD_BYTES = 100, 500
 """The memory of Python's objects, so that `flush_bytes` also bounds a buffer of tiny records."""
 
 
-def run_sink(task: Task, options: BatchSinkOptions) -> None:
-    """Run until the task is stopped, or an error ends the attempt."""
-    with task.plugin() as sink, task.cluster.producer() as producer:
-        _Attempt(task, options, sink, producer).run()
-
-
-def _size_bytes(batch: RecordColumns) -> int:
+def size_bytes(batch: RecordColumns) -> int:
+    """The memory that a batch takes."""
     headers = [value for pairs in batch.headers or () for _, value in pairs]
     content = sum(map(len, filter(None, [*batch.keys, *batch.values, *headers])))
     objects = batch.record_count + len(headers)
     return content + objects * _RECORD_OVERHEAD_BYTES + _BATCH_OVERHEAD_BYTES
 
 
-class _Attempt:
+class Attempt:
+    """Writes the partitions that the group assigns, each in its own order."""
+
     def __init__(
         self, task: Task, options: BatchSinkOptions, sink: Sink, producer: Producer
     ) -> None:
@@ -65,12 +66,11 @@ class _Attempt:
         )
 
     def run(self) -> None:
+        """Run until the task is stopped, or an error ends the attempt."""
         task = self._task
         with self._consumer as consumer:
             while not task.stopping.is_set():
-                wait_s = min(max(self._flush_at - time.monotonic(), 0), _POLL_S)
-                if (batch := next(consumer.batches(wait_s), None)) is not None:
-                    self._add(batch)
+                self._poll(min(max(self._flush_at - time.monotonic(), 0), _POLL_S))
                 if self._buffer_bytes >= self._flush_bytes or time.monotonic() >= self._flush_at:
                     self._flush()
                 elif self._buffer and task.failures:  # only a write can prove the recovery
@@ -81,48 +81,68 @@ class _Attempt:
 
     def _on_assigned(self, partitions: list[TopicPartition]) -> None:
         partitions = [each for each in partitions if self._options.reads(each.topic)]
+        for where, offset in self._start(partitions).items():
+            self._consumer.seek(*where, offset)
+
+    def _start(self, partitions: list[TopicPartition]) -> dict[TopicPartition, int]:
+        """Take over partitions. Return the offsets of those that do not start at the group's."""
         stored = dict(self._destination.load(partitions))
         stored |= initial_positions(self._task, self._options, partitions - stored.keys())
         committed = self._consumer.committed() if len(stored) < len(partitions) else {}
         for where in partitions:
             self._read[where] = stored.get(where, Position(0))
-            if where in stored:
-                self._consumer.seek(*where, stored[where].offset)
-            elif committed.get(where):
+            if where not in stored and committed.get(where):
                 self._task.context.warn(
                     f"the destination has no position for {where}, so the sink starts at its"
                     f" group's offset {committed[where]}; `reset` can select earlier records"
                 )
         self._flush_at = min(self._flush_at, time.monotonic() + _IDLE_INTERVAL_S)
+        return {where: each.offset for where, each in stored.items()}
 
     def _on_revoked(self, partitions: list[TopicPartition]) -> None:
         for where in partitions:
             self._read.pop(where, None)
         self._buffer = [each for each in self._buffer if each[:2] in self._read]
-        self._buffer_bytes = sum(map(_size_bytes, self._buffer))
+        self._buffer_bytes = sum(map(size_bytes, self._buffer))
 
-    def _add(self, batch: RecordColumns) -> None:
-        [(where, position)] = positions_after([batch]).items()
-        if where not in self._read:  # an internal topic that matches a pattern
+    def _poll(self, wait_s: float) -> None:
+        if (batch := next(self._consumer.batches(wait_s), None)) is None:
             return
-        if batch.offsets[0] < self._read[where].offset:
+        where = TopicPartition(batch.topic, batch.partition)
+        if where in self._read:  # and not an internal topic that matches a pattern
+            self._require_from(self._read[where].offset, batch)
+            self._add([batch], size_bytes(batch))
+
+    def _require_from(self, offset: int, batch: RecordColumns) -> None:
+        if batch.offsets[0] < offset:
+            where = TopicPartition(batch.topic, batch.partition)
             raise gap_error(self._task, f"{where} was re-created or truncated", where)
+
+    def _add(self, batches: list[RecordColumns], added_bytes: int) -> None:
         if not self._buffer:
             self._flush_at = time.monotonic() + self._flush_s
-        self._read[where] = position
-        self._buffer.append(batch)
-        self._buffer_bytes += _size_bytes(batch)
+        self._read |= positions_after(batches)
+        self._buffer += batches
+        self._buffer_bytes += added_bytes
+
+    def _offsets(self) -> dict[TopicPartition, int]:
+        """The offset of each partition up to which all records are written or buffered."""
+        return self._consumer.positions()
+
+    def _commit(self, _offsets: Mapping[TopicPartition, int], /) -> None:
+        with suppress(PartitionLostError):
+            self._consumer.commit()
 
     def _flush(self) -> None:
         if self._consumer.assignment():
-            offsets = self._consumer.positions()
+            offsets = self._offsets()
             target = {
                 where: advanced(position, offsets.get(where, 0))
                 for where, position in self._read.items()
                 if position.offset
             }
-            self._destination.write(self._buffer, target)
-            with suppress(PartitionLostError):
-                self._consumer.commit()
+            batches = without_foreign_replays(self._buffer, self._task.connector.group)
+            self._destination.write(batches, target)
+            self._commit(offsets)
         self._buffer, self._buffer_bytes = [], 0
         self._flush_at = time.monotonic() + max(self._flush_s, _IDLE_INTERVAL_S)

@@ -9,8 +9,9 @@ from streambus_client.errors import OffsetOutOfRangeError
 from streambus_connect._config.options import BatchSinkOptions, RecordSinkOptions, SourceOptions
 from streambus_connect._runtime.cluster import ensure_topic
 from streambus_connect._runtime.destination import gap_error
+from streambus_connect._runtime.ordered_sink import OrderedAttempt
 from streambus_connect._runtime.record_sink import run_record_sink
-from streambus_connect._runtime.sink import run_sink
+from streambus_connect._runtime.sink import Attempt
 from streambus_connect._runtime.source import run_source
 from streambus_connect.errors import FatalError
 
@@ -48,7 +49,9 @@ def _attempt(task: Task) -> None:
         ensure_topic(task.admin, options.dead_letters)
     try:
         if isinstance(options, BatchSinkOptions):
-            run_sink(task, options)
+            with task.plugin() as sink, task.cluster.producer() as producer:
+                kind = Attempt if sink.record_order == "partition" else OrderedAttempt
+                kind(task, options, sink, producer).run()
         else:
             assert isinstance(options, RecordSinkOptions)
             run_record_sink(task, options)

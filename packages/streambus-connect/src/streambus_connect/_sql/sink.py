@@ -75,6 +75,8 @@ class SqlSink(Sink):
         self._offsets = quoted(table_name("offsets_table", settings.offsets_table), ".")
         self._database: Database | None = None
         self._exclusive_until = 0.0
+        if settings.mode != "insert":
+            self.record_order = "source" if settings.mode == "cdc" else "timestamp"
 
     def close(self) -> None:
         """Disconnect."""

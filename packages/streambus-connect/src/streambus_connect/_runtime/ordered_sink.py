@@ -1,0 +1,182 @@
+"""One attempt of an exactly-once sink that applies each topic's changes in the source's order.
+
+The member that is assigned a topic's partition 0 owns the topic, and reads all its partitions with
+a second consumer outside the group. The group's own consumer reads nothing. Only a partition's
+member may commit its offset, so the other members copy their offsets from the destination.
+"""
+
+from __future__ import annotations
+
+import math
+import time
+from typing import TYPE_CHECKING
+
+from streambus_client import TopicPartition, decode_payloads
+from streambus_connect._runtime.cluster import retained_offsets
+from streambus_connect._runtime.order import Merger, Stamp, envelope_stamps, record_stamps
+from streambus_connect._runtime.progress import group_partitions
+from streambus_connect._runtime.sink import Attempt, size_bytes
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Mapping
+
+    from streambus_client import Producer, RecordColumns
+    from streambus_connect._config.options import BatchSinkOptions
+    from streambus_connect._plugin import Sink
+    from streambus_connect._runtime.task import Task
+
+_PARTITION_BYTES_MAX = 1024 * 1024
+"""A partition is paused while more than this waits for other partitions."""
+_MERGE_BYTES = 4 * 1024 * 1024
+_MERGE_S_MIN, _MERGE_S_MAX = 0.01, 0.2
+"""How long records are collected for one merge, which looks up the ends of their topics."""
+_FETCH_WAIT_MS = 100
+"""A resumed partition waits for the fetch that is in flight."""
+_SURVEY_S_MIN, _SURVEY_S_MAX = 1, 10
+
+
+class OrderedAttempt(Attempt):
+    """Writes whole topics, whose partitions it merges."""
+
+    def __init__(
+        self, task: Task, options: BatchSinkOptions, sink: Sink, producer: Producer
+    ) -> None:
+        super().__init__(task, options, sink, producer)
+        self._sink = sink
+        self._mergers: dict[str, Merger] = {}  # of the topics with waiting records
+        self._ends: dict[str, dict[TopicPartition, range]] = {}  # since the topic's last batch
+        self._received: dict[TopicPartition, int] = {}  # the offset after the last batch
+        self._paused: set[TopicPartition] = set()
+        self._unmerged_bytes = 0
+        self._merge_at, self._survey_at = math.inf, 0.0
+        self._reader = task.cluster.consumer(
+            fetch_wait_ms=_FETCH_WAIT_MS,
+            partition_bytes_max=_PARTITION_BYTES_MAX // 2,
+            prefetch_bytes_max=0,  # each paused partition would keep its prefetched records
+        )
+
+    def run(self) -> None:
+        """Run until the task is stopped, or an error ends the attempt."""
+        with self._reader:
+            super().run()
+
+    def _on_assigned(self, partitions: list[TopicPartition]) -> None:
+        wanted = [each for each in partitions if self._options.reads(each.topic)]
+        owned = [each.topic for each in wanted if each.partition == 0]
+        starts = self._extend(retained_offsets(self._task.admin, *owned))
+        self._seek_group(starts | self._stored([x for x in wanted if x.topic not in owned]))
+        self._consumer.pause()
+        self._survey_at = 0
+
+    def _on_revoked(self, partitions: list[TopicPartition]) -> None:
+        topics = {each.topic for each in partitions if each.partition == 0}
+        super()._on_revoked([each for each in self._read if each.topic in topics])
+        for topic in topics:
+            self._mergers.pop(topic, None)
+        self._paused.intersection_update(self._read)
+        self._reader.assign(self._read)
+
+    def _extend(self, partitions: Iterable[TopicPartition]) -> dict[TopicPartition, int]:
+        """Begin to read the new ones among these partitions; return their stored offsets."""
+        if not (new := [each for each in partitions if each not in self._read]):
+            return {}
+        stored = self._start(new)
+        starts = self._consumer.committed() | stored
+        self._reader.assign(self._read)
+        for where in new:
+            self._received[where] = self._read[where].offset
+            if where in starts:
+                self._reader.seek(*where, starts[where])
+        return stored
+
+    def _poll(self, wait_s: float) -> None:
+        next(self._consumer.batches(0 if self._read else wait_s), None)  # runs the callbacks
+        if time.monotonic() >= self._survey_at:
+            self._survey()
+        deadline = time.monotonic() + wait_s
+        while self._read:
+            left_s = max(min(deadline, self._merge_at) - time.monotonic(), 0)
+            if (batch := next(self._reader.batches(left_s), None)) is not None:
+                self._hold(batch)
+            is_full = self._unmerged_bytes >= min(_MERGE_BYTES, self._flush_bytes)
+            if is_full or time.monotonic() >= self._merge_at:
+                self._merge()
+                return
+            if not left_s:
+                return
+
+    def _hold(self, batch: RecordColumns) -> None:
+        where = TopicPartition(batch.topic, batch.partition)
+        self._require_from(self._received[where], batch)
+        self._received[where] = batch.offsets[-1] + 1
+        merger = self._mergers.setdefault(batch.topic, Merger(self._stamps))
+        merger.add(batch, size := size_bytes(batch))
+        self._ends.pop(batch.topic, None)
+        self._unmerged_bytes += size
+        self._schedule_merge()
+
+    def _schedule_merge(self) -> None:
+        wait_s = 0 if self._paused else min(self._flush_s / 2, _MERGE_S_MAX)
+        self._merge_at = min(self._merge_at, time.monotonic() + max(wait_s, _MERGE_S_MIN))
+
+    def _stamps(self, batch: RecordColumns) -> list[Stamp]:
+        if self._sink.record_order == "timestamp":
+            return record_stamps(batch)
+        decoded = zip(decode_payloads(batch.values, self._task.admin), batch.values, strict=True)
+        return envelope_stamps(batch, [each.text if each else raw for each, raw in decoded])
+
+    def _merge(self) -> None:
+        """Move the records whose turn has come to the buffer."""
+        for topic in self._mergers.keys() - self._ends.keys():
+            self._ends[topic] = retained_offsets(self._task.admin, topic)
+            self._extend(self._ends[topic])
+        offsets = self._reader.positions()
+        full: set[TopicPartition] = set()
+        for topic, merger in list(self._mergers.items()):
+            ends, before = self._ends[topic], merger.sizes_bytes()
+            behind = [each.partition for each in ends if offsets.get(each, 0) < ends[each].stop]
+            batches, left = merger.release(behind), merger.sizes_bytes()
+            if batches:
+                self._add(batches, sum(before.values()) - sum(left.values()))
+            full.update(x for x in ends if left.get(x.partition, 0) > _PARTITION_BYTES_MAX)
+            if not left:
+                del self._mergers[topic]
+        for where in full ^ self._paused:
+            (self._reader.pause if where in full else self._reader.resume)(where)
+        self._paused, self._unmerged_bytes, self._merge_at = full, 0, math.inf
+        if self._mergers:
+            self._schedule_merge()
+
+    def _survey(self) -> None:
+        """Find partitions that were added, and commit the progress of other topics' owners."""
+        self._extend(
+            TopicPartition(topic.name, partition)
+            for topic in self._task.admin.list_topics()
+            if TopicPartition(topic.name, 0) in self._read
+            for partition in range(topic.partition_count)
+        )
+        assigned = self._consumer.assignment()
+        if others := [x for x in assigned if x not in self._read and self._options.reads(x.topic)]:
+            done = {where for where, x in group_partitions(self._task).items() if x.lag == 0}
+            self._commit(self._stored([each for each in others if each not in done]))
+        self._survey_at = time.monotonic() + min(max(self._flush_s, _SURVEY_S_MIN), _SURVEY_S_MAX)
+
+    def _stored(self, partitions: list[TopicPartition]) -> dict[TopicPartition, int]:
+        found = self._sink.positions(partitions) if partitions else {}
+        return {where: found[where].offset for where in partitions if where in found}
+
+    def _offsets(self) -> dict[TopicPartition, int]:
+        waiting = {
+            TopicPartition(topic, partition): offset
+            for topic, merger in self._mergers.items()
+            for partition, offset in merger.first_offsets().items()
+        }
+        return self._reader.positions() | waiting if self._read else {}
+
+    def _seek_group(self, offsets: Mapping[TopicPartition, int]) -> None:
+        for where in offsets.keys() & self._consumer.assignment():
+            self._consumer.seek(*where, offsets[where])
+
+    def _commit(self, offsets: Mapping[TopicPartition, int]) -> None:
+        self._seek_group(dict(offsets.items() - self._consumer.positions().items()))
+        super()._commit(offsets)
