@@ -12,15 +12,25 @@ import pytest
 
 from streambus_broker import broker
 from streambus_broker.coordinators.txn import state
+from streambus_broker.coordinators.txn.outcome_expiry import OutcomeExpiry
 from streambus_client import AsyncAdmin, AsyncProducer
 from streambus_client._producer import transactions as _transactions
 from streambus_client.errors import TransactionAbortedError
 from tests.cluster.calm import ScriptedCluster
 
 
-@pytest.mark.parametrize("pause", ["for hours", "for weeks", "for weeks, suspended"])
+@pytest.mark.parametrize(
+    ("pause", "partition"),
+    [
+        ("for hours", 1),
+        ("for weeks", 1),
+        ("for weeks, suspended", 1),
+        ("unnoticed", 0),
+        ("unnoticed", 1),
+    ],
+)
 def test_a_transaction_that_has_paused_is_not_committed(
-    pause: str, monkeypatch: pytest.MonkeyPatch
+    pause: str, partition: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(broker, "EXPIRE_S", 0.5)
     monkeypatch.setattr(state, "KEEP_MS", 1000)
@@ -47,6 +57,47 @@ def test_a_transaction_that_has_paused_is_not_committed(
                     await asyncio.sleep(12)  # it is aborted after 8 s
                     if pause == "for weeks, suspended":  # the monotonic clock misses that time
                         clock["now_ms"] += 14 * 86_400_000
-                    await transaction.send("t", bytes(150), partition=1)
+                    await transaction.send("t", bytes(150), partition=partition)
 
     cluster.run(script)
+
+
+def test_clock_jump_expires_no_outcome(monkeypatch):
+    monkeypatch.setattr(broker, "EXPIRE_S", 0.5)
+    cluster = ScriptedCluster(3)
+
+    async def script():
+        await cluster.ready()
+        async with (
+            AsyncAdmin(cluster.hosts.bootstrap, random=Random(1)) as admin,
+            AsyncProducer(
+                cluster.hosts.bootstrap, batch_bytes_max=200, random=Random(2)
+            ) as producer,
+        ):
+            await admin.create_topic("t", partitions=1)
+            with pytest.raises(TransactionAbortedError):
+                async with producer.transaction() as transaction:
+                    await transaction.send("t", bytes(300))
+                    await asyncio.sleep(2)
+                    [found] = await admin.list_transactions()
+                    await admin.abort_transaction(found.transaction_id)
+                    for host in cluster.hosts.all:
+                        host.set_clock(40 * 86_400_000)
+                    await asyncio.sleep(5)
+                    described = await admin.describe_transaction(found.transaction_id)
+            assert described.state == "aborted"
+
+    cluster.run(script)
+
+
+def test_abort_is_kept_for_a_week_of_running_time_across_failovers():
+    known, hours = state.Transactions(), 0
+    for entry in state.abort(known, 7, now_ms=0):
+        known.apply(entry)
+    while known.by_id and hours < 1000:
+        expiry = OutcomeExpiry()
+        for now_s in (0, 3600):
+            for entry in expiry.advance(known, now_s):
+                known.apply(entry)
+        hours += 1
+    assert hours == 7 * 24

@@ -132,3 +132,16 @@ def test_transactional_id_is_kept_while_in_use(log: Log) -> None:
     log.write(state.expire(log.known, 2 * state.KEEP_NAME_MS))
     assert not log.known.producers
     assert not log.known.names
+
+
+def test_abort_without_an_epoch_bump_is_kept_as_long_as_its_transactional_id(log: Log) -> None:
+    log.add_to_transaction(OLD)
+    log.write(
+        transactional_ids.end(log.known, "copier", (OLD, 0), NEW, 0, commit=False, bump=False)
+    )
+    log.write(state.markers_written(log.known, OLD, {1}))
+    log.write(state.expire(log.known, state.KEEP_NAME_MS - 1))
+    with pytest.raises(RefusedError, match="no open transaction to commit"):
+        transactional_ids.check_outcome(log.known, "copier", (OLD, 0), commit=True, bump=False)
+    log.write(state.expire(log.known, state.KEEP_NAME_MS))
+    assert (log.known.by_id, log.known.producers) == ({}, {})

@@ -13,6 +13,7 @@ from streambus_broker.coordinators.entries import Participant, State, encode_ent
 from streambus_broker.coordinators.shard import Shard
 from streambus_broker.coordinators.txn import reservation
 from streambus_broker.coordinators.txn import state as transactions
+from streambus_broker.coordinators.txn.outcome_expiry import OutcomeExpiry
 from streambus_broker.errors import RefusedError
 from streambus_broker.log.transactions import (
     TRANSACTIONAL,
@@ -298,7 +299,9 @@ class World:
 
     def _forget(self, _: int) -> None:
         """Advance a week. Only a rejected producer may still send requests, but no commit."""
-        entries = transactions.expire(self.shard.transactions, transactions.KEEP_ABORTED_MS)
+        expiry = OutcomeExpiry()
+        expiry.advance(self.shard.transactions, 0)
+        entries = expiry.advance(self.shard.transactions, transactions.KEEP_ABORTED_MS / 1000)
         refused = [each for each in entries if self.decided[int(each.key.part)] is State.ABORTED]
         self.write(refused)
         forgotten = {each.key.part for each in refused}

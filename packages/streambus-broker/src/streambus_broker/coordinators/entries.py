@@ -313,6 +313,7 @@ class TransactionValue(NamedTuple):
         imposed: Whether a timeout or an operator has aborted it, so that its producer may not know.
         owner: The user or client address whose limit this entry counts against; empty in entries of
             version 1.
+        age_ms: The running time for which its outcome has been kept: see `txn.outcome_expiry`.
     """
 
     state: State
@@ -325,6 +326,7 @@ class TransactionValue(NamedTuple):
     reserved: bool = False
     imposed: bool = False
     owner: str = ""
+    age_ms: int = 0
 
 
 class ProducerValue(NamedTuple):

@@ -30,6 +30,7 @@ from streambus_broker.coordinators.txn import bindings, reservation, transaction
 from streambus_broker.coordinators.txn import state as transactions
 from streambus_broker.coordinators.txn.late_requests import RequestOrder
 from streambus_broker.coordinators.txn.limits import enforce_limits, owner_of
+from streambus_broker.coordinators.txn.outcome_expiry import OutcomeExpiry
 from streambus_broker.coordinators.txn.state import HANGING_S
 from streambus_broker.errors import RefusedError
 from streambus_broker.partitions.append import require_leader
@@ -92,6 +93,7 @@ class TransactionCoordinator:
         self.transaction_requests = RequestOrder(has_predecessor=has_predecessor)
         self.offset_requests = RequestOrder(has_predecessor=has_predecessor)
         self._reservations = reservation.Reservations()
+        self._outcome_expiry = OutcomeExpiry()
         self._expires_s: dict[int, float] = {}
         self._timer: asyncio.TimerHandle | None = None
         self._commits_from_s = -math.inf
@@ -198,6 +200,10 @@ class TransactionCoordinator:
         if commit and self._node.loop.time() < self._commits_from_s:
             detail = "the coordinator has lost records, and is collecting open transactions"
             raise RefusedError(ErrorCode.TOO_BUSY, detail)
+        if commit and transactions.lacks_partitions(
+            self.known, request.transaction_id, request.partitions
+        ):
+            self.abort(request.transaction_id)
         entries = transactions.end(
             self.known, request.transaction_id, now_ms, commit=commit, wrote=request.wrote
         )
@@ -554,6 +560,7 @@ class TransactionCoordinator:
         self.offset_requests.expire(self._node.session_clock.now_s())
         now_ms = self._node.local_time_ms()
         entries = transactions.expire(self.known, now_ms) + bindings.expire(self.known, now_ms)
+        entries += self._outcome_expiry.advance(self.known, self._node.loop.time())
         for start in range(0, len(entries), _EXPIRY_BATCH_MAX):
             self._coordinator.store(entries[start : start + _EXPIRY_BATCH_MAX])
 

@@ -14,11 +14,17 @@ from __future__ import annotations
 
 
 class AddedTransactions:
-    """The transactions to which a leader has asked their coordinators to add its partition."""
+    """The transactions to which a leader has asked their coordinators to add its partition.
 
-    __slots__ = ("_added", "_count", "_in_flight")
+    Attributes:
+        marker_ends: For each transaction with an unconfirmed marker, the offset that the high
+            watermark must reach. A retry that waited for the current log end might never catch up.
+    """
+
+    __slots__ = ("_added", "_count", "_in_flight", "marker_ends")
 
     def __init__(self) -> None:
+        self.marker_ends: dict[int, int] = {}
         self._count = 0
         self._in_flight: dict[int, set[int]] = {}
         self._added: dict[int, int] = {}  # transaction → its producer's epoch

@@ -9,7 +9,7 @@ from streambus_broker.errors import RefusedError
 from streambus_broker.log.transactions import encode_marker
 from streambus_broker.partitions.append import append_internal
 from streambus_broker.partitions.marker_linger import MarkerLinger
-from streambus_broker.partitions.node import when_committed
+from streambus_broker.partitions.node import call_when_committed
 from streambus_protocol import COORDINATION_TOPIC, ErrorCode, PartitionAnswer
 from streambus_storage import StorageError
 
@@ -18,9 +18,13 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from streambus_broker.partitions.interfaces import ReleaseOffsets
+    from streambus_broker.partitions.leader import LeaderReplication
     from streambus_broker.partitions.node import Node
     from streambus_broker.partitions.replica import Replica
     from streambus_protocol import TransactionMarker
+
+_COMMIT_WAIT_S = 0.1
+"""The longest time that one partition delays the response for the others."""
 
 
 async def write_markers(
@@ -33,6 +37,9 @@ async def write_markers(
     the whole log to be committed, because an earlier marker may not be committed yet. A new leader
     also requires its followers to have truncated their logs to match its own. Otherwise the
     controller could elect a follower that still holds a batch of the transaction.
+
+    A partition that has not committed within `_COMMIT_WAIT_S` reports REQUEST_TIMED_OUT, and the
+    coordinator asks again.
     """
     by_partition: dict[int, list[TransactionMarker]] = {}
     for marker in markers:
@@ -81,41 +88,72 @@ def _write(
     def on_done(problem: str | None) -> None:
         if problem is None and not (replica.leading and replica.leading.all_have_truncated()):
             problem = "an in-sync replica has not fetched from the new leader yet"
+        for marker in markers:
+            ends.pop(marker.transaction_id, None)
         give(0 if problem is None else ErrorCode.NOT_LEADER, problem)
 
+    def on_timeout() -> None:
+        replica.remove_waiter(waiter)
+        give(ErrorCode.REQUEST_TIMED_OUT, "the marker is not on enough replicas yet")
+
     try:
+        replica, leader_state = _find_leader(node, markers)
+        log, ends = replica.stored.log, leader_state.added_transactions.marker_ends
         for marker in markers:
-            replica = _append(node, release, marker)
+            before = log.next_offset
+            _append(node, release, replica, marker)
+            if log.next_offset > before or marker.transaction_id not in ends:
+                ends[marker.transaction_id] = log.next_offset
     except RefusedError as error:
         give(error.code, error.detail)
     except StorageError as error:
         give(*node.storage.record_failure("mark", error))
     else:
-        when_committed(node, replica, replica.stored.log.next_offset, on_done)
+        end = max(ends.get(each.transaction_id, log.next_offset) for each in markers)
+        if leader_state.high_watermark >= end:
+            on_done(None)
+        else:
+            waiter = call_when_committed(node, replica, end, on_done)
+            timer = node.loop.call_later(_COMMIT_WAIT_S, on_timeout)
+            response.add_done_callback(lambda _: timer.cancel())
 
 
-def _append(node: Node, release: ReleaseOffsets, marker: TransactionMarker) -> Replica:
+def _find_leader(
+    node: Node, markers: Sequence[TransactionMarker]
+) -> tuple[Replica, LeaderReplication]:
+    """Return the replica for one partition's markers.
+
+    Raises:
+        RefusedError: This broker does not lead the partition in the markers' leader epoch.
+    """
+    replica = node.replicas.get(markers[0].partition_id)
+    if replica is None or replica.leading is None or node.is_lease_expired():
+        raise RefusedError(ErrorCode.NOT_LEADER, "this broker does not lead the partition")
+    if any(each.leader_epoch not in (-1, replica.record.leader_epoch) for each in markers):
+        raise RefusedError(ErrorCode.FENCED_LEADER_EPOCH, "the marker is for another leader epoch")
+    return replica, replica.leading
+
+
+def _append(
+    node: Node, release: ReleaseOffsets, replica: Replica, marker: TransactionMarker
+) -> None:
     """Append one marker if its transaction is open.
 
     Raises:
-        RefusedError: This broker does not lead the partition.
+        RefusedError: The partition accepts no writes now.
         StorageError: The marker cannot be written.
     """
-    replica = node.replicas.get(marker.partition_id)
-    if replica is None or replica.leading is None or node.is_lease_expired():
-        raise RefusedError(ErrorCode.NOT_LEADER, "this broker does not lead the partition")
+    assert replica.leading is not None
     log, transaction_id = replica.stored.log, marker.transaction_id
     is_open = transaction_id in log.transactions.open
     if is_open and marker.reused and log.producers.epoch_of(transaction_id) > marker.epoch:
-        return replica  # a late duplicate marker: the producer has begun its next transaction
+        return  # a late duplicate marker: the producer has begun its next transaction
     replica.leading.added_transactions.record_marker(transaction_id)
     if replica.topic == COORDINATION_TOPIC:  # the partition holds the transaction's offsets
         release(replica.partition, marker)
-        return replica
-    if is_open:
+    elif is_open:
         timestamp_ms = max(0, log.max_timestamp_ms)
         batch = encode_marker(
             transaction_id, marker.epoch, timestamp_ms, commit=marker.commit, reused=marker.reused
         )
         append_internal(node, replica, batch)
-    return replica

@@ -79,7 +79,12 @@ class TransactionsApi:
             raise
         if request.commit:
             authorize_commit(self._node.state, coordinator, call, request)
-        coordinator.transactor.end(request, owner_of(user, call.connection.address))
+        try:
+            coordinator.transactor.end(request, owner_of(user, call.connection.address))
+        except RefusedError as error:
+            if error.code == ErrorCode.TRANSACTION_ENDED:  # a failover could still undo that end
+                await coordinator.committed()
+            raise
         await coordinator.committed()
         return EndTransactionResponse(0, None)
 

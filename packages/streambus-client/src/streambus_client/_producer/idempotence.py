@@ -97,6 +97,11 @@ class Sequencer:
         """Whether any batch has been assigned a sequence number."""
         return bool(self._sequences)
 
+    @property
+    def written(self) -> list[TopicPartition]:
+        """The partitions with a numbered batch in their current epoch that was not rejected."""
+        return [where for where, (_, sequence) in self._sequences.items() if sequence]
+
     def bump_epoch(self, where: TopicPartition) -> None:
         """Bump a partition's epoch after a batch was abandoned (rule 3)."""
         state = self._sequences.get(where)

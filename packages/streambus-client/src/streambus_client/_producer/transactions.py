@@ -49,6 +49,7 @@ from streambus_protocol import (
     BatchFlags,
     EndTransactionRequest,
     ErrorCode,
+    TransactionPartition,
     coordination_partition,
 )
 
@@ -301,8 +302,9 @@ class TransactionCore:
 
     def _end(self, consumed: ConsumedOffsets, deadline: float, *, commit: bool) -> Operation[None]:
         assert self._sequencer is not None
+        written = tuple(map(TransactionPartition._make, self._sequencer.written))
         request = EndTransactionRequest(
-            self._sequencer.producer_id, commit, self.has_written, *consumed
+            self._sequencer.producer_id, commit, self.has_written, *consumed, written
         )
         where = TopicPartition(COORDINATION_TOPIC, self._coordinator)
         yield from request_leader(

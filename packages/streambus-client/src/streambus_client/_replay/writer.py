@@ -30,6 +30,7 @@ from streambus_protocol import (
     ProducePartition,
     ProduceRequest,
     ProducerStamp,
+    TransactionPartition,
     coordination_partition,
     encode_batch,
     flatten_headers,
@@ -153,6 +154,7 @@ class ReplayWriter:
             group=self._group,
             member_id=self._membership.member_id,
             claims=(claim_offset(claim, done, -1),),
+            partitions=tuple(map(TransactionPartition._make, records)),
         )
         yield from request_coordinator(self._session, self._group, request, self.deadline())
         self._open_id = None

@@ -244,7 +244,7 @@ APIS: dict[int, Api] = {
         Api(ApiKey.RAFT_MESSAGES, 0, 0, cm.RaftMessagesRequest, cm.NoResponse),
         Api(ApiKey.REPLICA_ENDS, 0, 0, cm.ReplicaEndsRequest, cm.ReplicaEndsResponse),
         Api(ApiKey.ENLIST, 0, 2, tm.EnlistRequest, tm.EnlistResponse),
-        Api(ApiKey.WRITE_MARKERS, 0, 1, tm.WriteMarkersRequest, tm.WriteMarkersResponse),
+        Api(ApiKey.WRITE_MARKERS, 0, 2, tm.WriteMarkersRequest, tm.WriteMarkersResponse),
         Api(
             ApiKey.CHECK_TRANSACTIONS,
             0,

@@ -41,11 +41,19 @@ def transaction_id(producer_id: int, number: int, coordinator: int) -> int:
     return transaction_producer(producer_id) * slots + slot
 
 
+class TransactionPartition(NamedTuple):
+    """A partition that takes part in a transaction."""
+
+    topic: str
+    partition: Int32
+
+
 class EndTransactionRequest(NamedTuple):
     """Commit a transaction or abort it. A retry gets the original response.
 
     ``wrote``: whether the transaction has written records. With a ``group``, ``claims`` holds the
-    member's offsets, which are stored atomically with the commit.
+    member's offsets, which are stored atomically with the commit. ``partitions``: those that have
+    acknowledged records; the commit fails unless the coordinator knows them all.
     """
 
     transaction_id: Int64
@@ -54,6 +62,7 @@ class EndTransactionRequest(NamedTuple):
     group: str
     member_id: str
     claims: tuple[ClaimOffset, ...]
+    partitions: Annotated[tuple[TransactionPartition, ...], Since(1)] = ()
 
 
 class EndTransactionResponse(NamedTuple):
@@ -86,13 +95,6 @@ class DescribeTransactionsRequest(NamedTuple):
     """Describe the given transactions, or, given None, all that the broker coordinates."""
 
     transaction_ids: tuple[Int64, ...] | None
-
-
-class TransactionPartition(NamedTuple):
-    """A partition that takes part in a transaction."""
-
-    topic: str
-    partition: Int32
 
 
 class TransactionDescription(NamedTuple):
@@ -182,6 +184,7 @@ class TransactionMarker(NamedTuple):
 
     ``reused``: other transactions will follow under the same id, as with Kafka's clients.
     ``coordinator_epoch``: the sender's leader epoch in the coordination log; -1 if not reported.
+    ``leader_epoch``: the marker is valid only in this epoch of the partition; -1 for any.
     """
 
     partition_id: Int64
@@ -190,13 +193,20 @@ class TransactionMarker(NamedTuple):
     commit: bool
     reused: bool
     coordinator_epoch: Annotated[Int32, Since(1)] = -1
+    leader_epoch: Annotated[Int32, Since(2)] = -1
 
 
 class WriteMarkersRequest(NamedTuple):
-    """A coordinator's request to partition leaders to write commit or abort markers."""
+    """A coordinator's request to partition leaders to write commit or abort markers.
+
+    The pair of ``broker_epoch`` and ``sequence`` increases with each request of a broker. The
+    receiver refuses a request whose pair does not, unless ``sequence`` is -1.
+    """
 
     broker_id: Int32
     markers: tuple[TransactionMarker, ...]
+    broker_epoch: Annotated[Int64, Since(2)] = -1
+    sequence: Annotated[Int64, Since(2)] = -1
 
 
 class WriteMarkersResponse(NamedTuple):

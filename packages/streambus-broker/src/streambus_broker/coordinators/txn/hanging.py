@@ -10,6 +10,7 @@ Source: KIP-664, finding and aborting hanging transactions.
 
 from __future__ import annotations
 
+import asyncio
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -100,11 +101,12 @@ class HangingTransactions:
             may_be_lost = topic.partitions[number].partition_id in self._node.state.truncations
             if may_be_lost or before.get(each) == last_write:
                 idle.setdefault(number, []).append(each)
-        for number, transactions in idle.items():
-            for first in range(0, len(transactions), _REQUESTED_MAX):
-                await self._check(
-                    topic.partitions[number].leader, transactions[first:][:_REQUESTED_MAX]
-                )
+        checks = [
+            self._check(topic.partitions[number].leader, transactions[first:][:_REQUESTED_MAX])
+            for number, transactions in idle.items()
+            for first in range(0, len(transactions), _REQUESTED_MAX)
+        ]
+        await asyncio.gather(*checks)  # an unavailable coordinator must not delay the others
         return None
 
     def open_transactions(self, replica: Replica | None) -> dict[OpenTransaction, object]:

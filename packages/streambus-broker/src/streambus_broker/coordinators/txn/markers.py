@@ -1,12 +1,19 @@
 """Sends transaction markers to partition leaders, retrying until each is committed.
 
-One request per leader is in flight at a time, and carries the markers queued since the previous
-request. Markers are sent only for committed decisions, so even a deposed coordinator sends the
-right outcome.
+Rules:
+    1. Markers are sent only for committed decisions, so even a deposed coordinator sends the right
+       outcome.
+    2. A leader has one queue for first attempts and one for retries, each with one request in
+       flight. So the retries for an unavailable partition delay no other partition.
+    3. A Kafka producer's next transaction may have the same id and epoch, so a late copy of a
+       marker must be refused. By then a retry was confirmed. If the same two brokers exchanged the
+       retry, the copy has a lower request number. Otherwise it names an earlier epoch of the
+       partition or of the coordinator. Nothing is stored: no request outlives its receiver.
 """
 
 from __future__ import annotations
 
+import itertools
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -37,6 +44,8 @@ if TYPE_CHECKING:
 _MARKERS_MAX = 1_000
 _TIMEOUT_S = 15.0
 _RETRY_BACKOFF_S = 0.1
+_POLL_STEP_S, _POLL_S_MAX = 0.005, 0.5
+"""The pause before asking again about an uncommitted marker grows by a step with each attempt."""
 _NO_LEADER = -1
 
 
@@ -58,6 +67,12 @@ class _PendingMarker(NamedTuple):
     marker: TransactionMarker
     on_marked: Callable[[int], None]
     counts: Callable[[], bool]
+    attempts: int = 0
+
+
+class _QueueKey(NamedTuple):
+    leader: int
+    is_retry: bool
 
 
 class MarkerSender:
@@ -81,8 +96,10 @@ class MarkerSender:
         self.write_locally = partial(write_markers, node, release)
         self._node = node
         self.transport = transport
-        self._queues: dict[int, list[_PendingMarker]] = {}
-        self._tasks: dict[int, asyncio.Task[None]] = {}
+        self._queues: dict[_QueueKey, list[_PendingMarker]] = {}
+        self._tasks: dict[_QueueKey, asyncio.Task[None]] = {}
+        self._sequence = itertools.count()
+        self._last_served: dict[int, tuple[int, int]] = {}  # the request number, by sender
 
     def send(
         self,
@@ -117,9 +134,14 @@ class MarkerSender:
 
         Raises:
             RefusedError: This broker's metadata does not name the sender as the coordinator. It may
-                have been deposed while its marker was queued.
+                have been deposed while its marker was queued. Or the request is late or repeated.
         """
         check_coordinator(self._node.state, request.broker_id, request.markers)
+        if request.sequence >= 0:
+            number = (request.broker_epoch, request.sequence)
+            if number <= self._last_served.get(request.broker_id, (-1, -1)):
+                raise RefusedError(ErrorCode.FENCED_LEADER_EPOCH, "a later request was served")
+            self._last_served[request.broker_id] = number
         return WriteMarkersResponse(await self.write_locally(request.markers))
 
     def close(self) -> None:
@@ -137,31 +159,44 @@ class MarkerSender:
         elif leader == _NO_LEADER:
             self._node.loop.call_later(_RETRY_BACKOFF_S, self._enqueue, pending)
         else:
-            self._queues.setdefault(leader, []).append(pending)
-            if leader not in self._tasks:
-                task = self._node.loop.create_task(self._drain_queue(leader))
-                self._tasks[leader] = task
+            key = _QueueKey(leader, pending.attempts > 0)
+            record = self._node.state.partition(*pending.participant[1:])
+            marker = pending.marker._replace(leader_epoch=record.leader_epoch)
+            self._queues.setdefault(key, []).append(pending._replace(marker=marker))
+            if key not in self._tasks:
+                self._tasks[key] = self._node.loop.create_task(self._drain_queue(key))
 
-    async def _drain_queue(self, leader: int) -> None:
-        """Send queued markers to one leader until its queue is empty."""
+    async def _drain_queue(self, key: _QueueKey) -> None:
+        """Send the markers of one queue until it is empty."""
         try:
-            while queue := self._queues.pop(leader, []):
+            # A former coordinator's marker must not get a higher number than its successor's.
+            while queue := [each for each in self._queues.pop(key, ()) if each.counts()]:
                 batch, rest = queue[:_MARKERS_MAX], queue[_MARKERS_MAX:]
                 if rest:
-                    self._queues[leader] = rest
-                responses = await self._write(leader, [pending.marker for pending in batch])
+                    self._queues[key] = rest
+                responses = await self._write(key.leader, [pending.marker for pending in batch])
                 for pending, response in zip(batch, responses, strict=True):
                     if response.error:
-                        self._node.loop.call_later(_RETRY_BACKOFF_S, self._enqueue, pending)
-                    else:
+                        self._retry(pending, response.error)
+                    elif pending.counts():
                         pending.on_marked(pending.participant.partition_id)
         finally:
-            del self._tasks[leader]
+            del self._tasks[key]
+
+    def _retry(self, pending: _PendingMarker, code: int) -> None:
+        pause_s = _RETRY_BACKOFF_S
+        if code == ErrorCode.REQUEST_TIMED_OUT:
+            pause_s = min(pending.attempts * _POLL_STEP_S, _POLL_S_MAX)
+        retry = pending._replace(attempts=pending.attempts + 1)
+        self._node.loop.call_later(pause_s, self._enqueue, retry)
 
     async def _write(
         self, leader: int, markers: Sequence[TransactionMarker]
     ) -> Sequence[PartitionAnswer]:
-        request = WriteMarkersRequest(self._node.config.node_id, tuple(markers))
+        own = self._node.state.broker(self._node.config.node_id)
+        request = WriteMarkersRequest(
+            own.broker_id, tuple(markers), own.epoch, next(self._sequence)
+        )
         try:
             response = await self.transport.request(
                 leader, request, WriteMarkersResponse, _TIMEOUT_S, self.serve

@@ -12,6 +12,8 @@ Rules:
        late request never reopens them.
     5. If a group's offset is written twice, the second write wins, even if the first write belongs
        to a transaction that commits afterwards.
+    6. A commit names the partitions that it wrote. So it fails if a later batch has reopened a
+       transaction whose abort was forgotten.
 
 The functions validate a request and return the entries to store; they leave the state unchanged.
 """
@@ -50,9 +52,8 @@ KEEP_MS = 3600 * 1000
 KEEP_ABORTED_MS = 7 * 24 * KEEP_MS
 """How long an abort by timeout or operator is remembered; the producer may not know of it.
 
-Once the coordinator has forgotten the abort, a new batch would reopen the transaction, and a commit
-would cover only the records written since. Clients therefore refuse to commit a transaction whose
-age is close to this limit.
+Clients up to 0.8.0 depend on this, because their commits name no partitions. They refuse to commit
+a transaction whose age is close to this limit. See `outcome_expiry`.
 """
 KEEP_NAME_MS = 7 * 24 * KEEP_MS
 """How long an unused transactional ID is kept."""
@@ -97,7 +98,7 @@ class Transactions:
         bindings: The group member of each bound producer, by the key of its entry.
         pending: Offsets that wait for the end of a transaction, by group and transaction.
         recovery: The truncations after which transactions and offsets were corrected.
-        outcome_usage: Counts the entries of ``by_id``.
+        outcome_usage: Counts the entries of ``by_id``, except those of transactional IDs.
         open_usage: Counts the entries of ``incomplete``.
         name_usage: Counts the entries of ``producers``.
         binding_usage: Counts the entries of ``bindings``.
@@ -167,7 +168,7 @@ class Transactions:
 
     def _count(self, transaction_id: int, count: int) -> None:
         if (value := self.by_id.get(transaction_id)) is not None:
-            self.outcome_usage.add(value.owner, count)
+            self.outcome_usage.add(value.owner, 0 if value.reused else count)
             if transaction_id in self.incomplete:
                 self.open_usage.add(value.owner, count)
 
@@ -317,6 +318,16 @@ def end(
     return []
 
 
+def lacks_partitions(
+    transactions: Transactions, transaction_id: int, written: Collection[tuple[str, int]]
+) -> bool:
+    """Whether an open transaction lacks a partition that its producer has written to."""
+    value = transactions.by_id.get(transaction_id)
+    if value is None or value.state is not State.OPEN:
+        return False
+    return not {each[1:] for each in value.partitions}.issuperset(written)
+
+
 def abort(transactions: Transactions, transaction_id: int, now_ms: int) -> list[Entry]:
     """Abort a transaction without a request from its producer, which finds out later.
 
@@ -351,17 +362,21 @@ def markers_written(
 
 
 def expire(transactions: Transactions, now_ms: int) -> list[Entry]:
-    """Drop transactions that ended long ago and have no markers outstanding.
+    """Drop unused transactional IDs, and their old outcomes; `outcome_expiry` drops native ones.
 
     The entries may be stored in several batches, in their order.
     """
     entries: list[Entry] = []
     for transaction_id, value in transactions.by_id.items():
-        keep_ms = KEEP_ABORTED_MS if value.imposed else KEEP_MS
-        if transaction_id not in transactions.incomplete and now_ms - value.ended_ms >= keep_ms:
-            name = transactions.names.get(transaction_id)
-            if name is not None:
-                used = transactions.producers[name]._replace(used_ms=now_ms)
+        if not value.reused or transaction_id in transactions.incomplete:
+            continue
+        name = transactions.names.get(transaction_id)
+        producer = None if name is None else transactions.producers[name]
+        # Without an epoch bump, only the outcome can answer a repeated request.
+        ends_name = producer is not None and producer.repeats_epoch
+        if now_ms - value.ended_ms >= (KEEP_NAME_MS if ends_name else KEEP_MS):
+            if name is not None and producer is not None:
+                used = None if ends_name else producer._replace(used_ms=now_ms)
                 entries.append(Entry(Key(Kind.PRODUCER, name, ""), used))
             entries.append(Entry(key_of(transaction_id), None))
     entries += [
