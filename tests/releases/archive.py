@@ -15,8 +15,14 @@ from tests.repository.test_distributions import UV, run
 FOLDER = Path(__file__).parent
 SAMPLES, EXPECTED = "samples.tar.xz", "expected.json"
 RELEASES = sorted(each.parent.name for each in FOLDER.glob(f"*/{SAMPLES}"))
-_NEWEST = json.loads((FOLDER / "releases.json").read_text())[0]
-LATEST = _NEWEST.get("commit", _NEWEST["version"])
+
+
+def folder_name(release):
+    """Releases that were numbered afterwards have a fingerprint, and are stored by commit."""
+    return release["commit" if "fingerprint" in release else "version"]
+
+
+LATEST = folder_name(json.loads((FOLDER / "releases.json").read_text())[0])
 
 
 def expected_of(release):

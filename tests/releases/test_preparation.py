@@ -47,7 +47,7 @@ def test_the_changelog_is_dated_and_reopened():
 
 def test_every_release_has_samples_and_a_dated_changelog():
     releases = json.loads(versions_document.RELEASES.read_text())
-    assert sorted(each.get("commit", each["version"]) for each in releases) == archive.RELEASES
+    assert sorted(map(archive.folder_name, releases)) == archive.RELEASES
     for each in releases:
         assert f"\n## {each['version']} - {each['date']}" in release.CHANGELOG.read_text()
 
