@@ -357,6 +357,8 @@ def test_group_without_dead_letters_stops_at_a_failed_record(site):
     [
         ("a:b", "either --queue NAME or --group NAME"),
         ("a:b --queue q --group g", "either --queue NAME or --group NAME"),
+        ("a:b --queue q --queue r", "--queue takes one name"),
+        ("a:b -g g -g h", "--group takes one name"),
         ("a.py:b --queue q", "is not MODULE:NAME"),
         ("a.b --queue q", "is not MODULE:NAME"),
         ("a:b --queue q --attempts 3", "streambus group create"),

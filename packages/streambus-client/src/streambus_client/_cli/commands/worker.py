@@ -64,9 +64,11 @@ def worker(
             help="A name, or MODULE:NAME of a typed Topic; repeatable.",
         ),
     ],
-    queue: Annotated[str | None, typer.Option(metavar="NAME", help="The queue to join.")] = None,
-    group: Annotated[
-        str | None,
+    queues: Annotated[
+        list[str] | None, typer.Option("--queue", metavar="NAME", help="The queue to join.")
+    ] = None,
+    groups: Annotated[
+        list[str] | None,
         typer.Option("--group", "-g", metavar="NAME", help="The consumer group to join."),
     ] = None,
     processes: Annotated[int | None, _count("Jobs to run at once. [CPUs]", WORKERS_MAX)] = None,
@@ -103,6 +105,7 @@ def worker(
     _check_platform(limits)
     for reference in (handler, *(each for each in topic if ":" in each)):
         _check_reference(reference)
+    queue, group = _only("--queue", queues), _only("--group", groups)
     if (queue is None) == (group is None):
         raise typer.BadParameter("pass either --queue NAME or --group NAME")
     if batch_wait and batch_size is None:
@@ -143,6 +146,13 @@ def worker(
         print_message(f"stopped by {type(error).__name__}: {error}")
         return ExitCode.FAILED
     return ExitCode.OK
+
+
+def _only(option: str, names: list[str] | None) -> str | None:
+    """Refuse several names: one of them would run the finished jobs of the others' topics."""
+    if len(set(names or ())) > 1:
+        raise typer.BadParameter(f"{option} takes one name; start a worker for each")
+    return names[0] if names else None
 
 
 def _check_platform(limits: Limits) -> None:
