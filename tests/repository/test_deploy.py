@@ -7,6 +7,7 @@ import os
 import re
 import shlex
 import shutil
+import socket
 import subprocess
 import sys
 import time
@@ -15,6 +16,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from streambus_broker.commands.probe import probe
 from streambus_broker.config.loader import load_config
 from tests.repository.conftest import ROOT
 from tests.repository.test_distributions import UV, run, wheel_of
@@ -57,6 +59,40 @@ def instructions(name: str) -> list[str]:
     return re.findall(rf"^{name} (.*)$", CONTAINER, re.MULTILINE)
 
 
+@pytest.mark.parametrize("earlier", [None, "meta/CURRENT", "security/ca.crt"])
+def test_a_settings_file_overrides_the_image_but_abandons_no_data(earlier, tmp_path):
+    volume, mounted, file = tmp_path / "volume", tmp_path / "mounted", tmp_path / "broker.toml"
+    image = dict(
+        each.replace("/var/lib/streambus", str(volume)).split("=") for each in instructions("ENV")
+    )
+    file.write_text(f'data_dir = "{mounted}"\nlisten = "127.0.0.1:19092"\nhttp = "off"\n')
+    if earlier:
+        (volume / earlier).parent.mkdir(parents=True)
+        (volume / earlier).touch()
+    config, _, warnings = load_config(str(file), image)
+    assert (config.listen, config.advertise, config.http) == ("127.0.0.1:19092", "", "off")
+    assert (config.data_dir, len(warnings)) == ((str(volume), 1) if earlier else (str(mounted), 0))
+    assert load_config(str(file), image, {"data_dir": str(mounted)}).config.data_dir == str(mounted)
+
+
+@pytest.mark.parametrize("variable", ["STREAMBUS_DATA_DIR", "STREAMBUS_FALLBACK_DATA_DIR"])
+def test_security_init_secures_the_directory_that_serve_uses(variable, tmp_path):
+    data = tmp_path / "data"
+    command = "-m", "streambus_client", "security", "init", "--profile", data / "security/admin"
+    run("env", f"{variable}={data}", sys.executable, *command, cwd=tmp_path)
+    assert load_config(None, {variable: str(data)}).config.security == str(data / "security")
+
+
+def test_the_health_check_follows_the_settings_file(tmp_path):
+    (closed,), file = free_ports(1), tmp_path / "broker.toml"
+    image = {"STREAMBUS_FALLBACK_HTTP": f"127.0.0.1:{closed}"}
+    command = ["docker-init", "--", "streambus", "serve", "--config", str(file)]
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        file.write_text(f'listen = "127.0.0.1:{server.getsockname()[1]}"\nhttp = "off"\n')
+        assert probe("", image, command) is None
+        assert str(closed) in probe("", image, [*command, f"--listen=127.0.0.1:{closed}"])
+
+
 def test_container_installs_what_a_broker_needs_and_starts_it(
     built: dict[str, Path], tmp_path: Path
 ) -> None:
@@ -72,11 +108,13 @@ def test_container_installs_what_a_broker_needs_and_starts_it(
     settings = dict(each.split("=", 1) for each in instructions("ENV"))
     settings |= {
         "PATH": f"{environment / 'bin'}:{os.environ['PATH']}",
-        "STREAMBUS_DATA_DIR": str(tmp_path / "data"),
-        "STREAMBUS_LISTEN": settings["STREAMBUS_LISTEN"].replace(
+        "STREAMBUS_FALLBACK_DATA_DIR": str(tmp_path / "data"),
+        "STREAMBUS_FALLBACK_LISTEN": settings["STREAMBUS_FALLBACK_LISTEN"].replace(
             "0.0.0.0:9092", f"127.0.0.1:{clients}"
         ),
-        "STREAMBUS_HTTP": settings["STREAMBUS_HTTP"].replace("0.0.0.0:9192", f"127.0.0.1:{http}"),
+        "STREAMBUS_FALLBACK_HTTP": settings["STREAMBUS_FALLBACK_HTTP"].replace(
+            "0.0.0.0:9192", f"127.0.0.1:{http}"
+        ),
     }
     command = json.loads(instructions("ENTRYPOINT")[0]) + json.loads(instructions("CMD")[0])
     (check,) = re.findall(r"^HEALTHCHECK .*? CMD (.*)$", CONTAINER, re.MULTILINE)

@@ -25,7 +25,11 @@ SERVERS = "127.0.0.1:9092"
 DataDir = Annotated[
     Path,
     typer.Option(
-        "--data-dir", parser=options.path, metavar="FOLDER", help="The local broker's directory."
+        "--data-dir",
+        envvar=["STREAMBUS_DATA_DIR", "STREAMBUS_FALLBACK_DATA_DIR"],
+        parser=options.path,
+        metavar="FOLDER",
+        help="The local broker's directory.",
     ),
 ]
 Profile = Annotated[

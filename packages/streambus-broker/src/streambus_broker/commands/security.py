@@ -5,15 +5,18 @@ from __future__ import annotations
 import datetime as dt
 import shutil
 import socket
-from pathlib import Path
+from pathlib import Path  # noqa: TC003 - typer reads the annotations
 from typing import TYPE_CHECKING, Annotated, NoReturn
 from urllib.parse import quote
 
 import typer
 
 from streambus_broker.commands.certificates import (
+    DEFAULT_DATA_DIR,
     SERVERS,
     Brokers,
+    DataDir,
+    Profile,
     TimeoutS,
     bootstrap_ca,
     renew,
@@ -45,17 +48,6 @@ enough, because other profiles may use the same CA.
 """
 
 app = typer.Typer(no_args_is_help=True, help="Manage TLS certificates.")
-
-DataDir = Annotated[
-    Path,
-    typer.Option(
-        "--data-dir", parser=options.path, metavar="FOLDER", help="The local broker's directory."
-    ),
-]
-Profile = Annotated[
-    str, typer.Option("--profile", metavar="NAME", help="Name of the local client profile.")
-]
-DEFAULT_DATA_DIR = Path("streambus-data")
 
 
 @app.command()

@@ -1,10 +1,13 @@
 """Load the broker's configuration. Flags override the environment, which overrides the file.
 
-All invalid values are reported together, each with its key, value, source and remedy.
+Below the file come the ``STREAMBUS_FALLBACK_<SETTING>`` variables, with which an image replaces the
+built-in defaults. All invalid values are reported together, each with its key, value, source and
+remedy.
 """
 
 from __future__ import annotations
 
+import os
 from typing import TYPE_CHECKING, NamedTuple
 
 from streambus_broker._compat import RENAMED_SETTINGS
@@ -12,7 +15,11 @@ from streambus_broker.config.broker import BrokerConfig
 from streambus_broker.config.table import parse_settings, settings_of
 from streambus_broker.errors import ConfigError, SettingError
 from streambus_client.errors import InputError
-from streambus_client.inputs.environment import ENVIRONMENT_PREFIX, read_environment
+from streambus_client.inputs.environment import (
+    ENVIRONMENT_PREFIX,
+    FALLBACK_PREFIX,
+    read_environment,
+)
 from streambus_client.inputs.paths import expand_path
 
 if TYPE_CHECKING:
@@ -65,15 +72,24 @@ def load_config(
             values.update(good)
             sources.update(dict.fromkeys(good, names.get(key, "")))
 
-    if path is not None:
-        written = read_config_file(path)
-        take(written, dict.fromkeys(written, f"file {path}"))
-    variables, warnings = read_environment(environment or {}, [*known, *RENAMED_SETTINGS])
+    environment = environment or {}
+    written = {} if path is None else read_config_file(path)
+    fallbacks = read_fallbacks(environment, written)
+    take(fallbacks, {key: f"environment {FALLBACK_PREFIX}{key.upper()}" for key in fallbacks})
+    take(written, dict.fromkeys(written, f"file {path}"))
+    variables, warnings = read_environment(environment, [*known, *RENAMED_SETTINGS])
     take(variables, {key: f"environment {ENVIRONMENT_PREFIX}{key.upper()}" for key in variables})
     given = {key: value for key, value in (flags or {}).items() if value is not None}
     take(given, {key: f"flag --{key.replace('_', '-')}" for key in given})
     if problems:
         raise ConfigError(problems)
+    used = fallbacks.get("data_dir")
+    if used and "data_dir" not in variables | given and _is_other_in_use(used, values["data_dir"]):
+        warnings.append(
+            f"data_dir in {path} is ignored, because {used} already holds a broker's data or"
+            f" certificates; stop the broker, and move its contents to {values['data_dir']}"
+        )
+        take({"data_dir": used}, {"data_dir": f"environment {FALLBACK_PREFIX}DATA_DIR"})
     if not values.get("security"):
         values["security"] = find_security(str(values.get("data_dir", known["data_dir"][1])))
     try:
@@ -81,6 +97,24 @@ def load_config(
     except ConfigError as exc:
         raise ConfigError([_with_source(problem, sources) for problem in exc.problems]) from exc
     return LoadedConfig(config, sources, warnings)
+
+
+def read_fallbacks(environment: Mapping[str, str], written: Mapping[str, object]) -> dict[str, str]:
+    """Return the fallback settings that apply below a settings file with the ``written`` values."""
+    found = {
+        name.removeprefix(FALLBACK_PREFIX).lower(): value
+        for name, value in environment.items()
+        if name.startswith(FALLBACK_PREFIX)
+    }
+    if written.get("listen") not in (None, found.get("listen")):
+        found.pop("advertise", None)  # it has the fallback listener's port
+    return found
+
+
+def _is_other_in_use(fallback_dir: str, data_dir: object) -> bool:
+    """Whether leaving the fallback directory would start a broker empty, or without its TLS."""
+    old, new = (os.path.realpath(expand_path(str(each))) for each in (fallback_dir, data_dir))
+    return old != new and (os.path.exists(f"{old}/meta") or bool(find_security(old)))
 
 
 def find_security(data_dir: str) -> str:

@@ -9,6 +9,7 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
 
 ENVIRONMENT_PREFIX = "STREAMBUS_"
+FALLBACK_PREFIX = "STREAMBUS_FALLBACK_"
 
 _OTHER_READERS = ("brokers", "cache", "client_rack", "profile")
 """The ``STREAMBUS_`` variables that the command line and the single-file launcher read."""
@@ -45,7 +46,7 @@ def read_environment(
 def _has_other_reader(key: str, value: str) -> bool:
     return (
         key in _OTHER_READERS
-        or key.startswith("test_")
+        or key.startswith(("test_", "fallback_"))
         or re.fullmatch(_SERVICE_LINK, key) is not None
         or (key.endswith("port") and value.startswith(("tcp://", "udp://", "sctp://")))
     )
