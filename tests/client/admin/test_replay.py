@@ -115,6 +115,7 @@ def test_replay_restores_only_the_groups_records():
         await shop.work()
         await shop.replay()
         marks = ("streambus.replay.timestamp", b"7"), ("streambus.replay.group", b"billing")
+        marks += (("streambus.replay.topic", b"orders"),)
         copies = [(r.partition, r.key, r.value, r.headers) for r in (await shop.records())[1:]]
         assert copies == [(1, b"k", None, (own, *marks))] * 2
 

@@ -25,6 +25,7 @@ _GROUP = "streambus.group"
 _TIMESTAMP = "streambus.timestamp"
 _POINTER = "streambus.pointer"
 _REPLAY_GROUP = "streambus.replay.group"
+_REPLAY_TOPIC = "streambus.replay.topic"
 _REPLAY_TIMESTAMP = "streambus.replay.timestamp"
 _RENAMED = {DELIVER_AT_HEADER: "streambus.original.deliver_at"}
 """A failed record was delivered already, and the next topic might refuse its delivery time."""
@@ -155,10 +156,13 @@ def dead_letter_origin(record: Record[Any, Any]) -> DeadLetterOrigin | None:
     return DeadLetterOrigin(*letter.source, letter.offset, letter.group, letter.error, is_pointer)
 
 
-def replay_forms(original: Content, group: str, timestamp_ms: int | None) -> list[Content]:
+def replay_forms(
+    original: Content, topic: str, group: str, timestamp_ms: int | None
+) -> list[Content]:
     """The forms of a replayed record: with the replay headers and, if they do not fit, without."""
-    headers = [each for each in original.headers if each[0] != _REPLAY_GROUP]
+    headers = [each for each in original.headers if each[0] not in (_REPLAY_GROUP, _REPLAY_TOPIC)]
     if timestamp_ms is not None and all(name != _REPLAY_TIMESTAMP for name, _ in headers):
         headers.append((_REPLAY_TIMESTAMP, b"%d" % timestamp_ms))
-    marked = original._replace(headers=(*headers, (_REPLAY_GROUP, group.encode())))
+    headers += [(_REPLAY_GROUP, group.encode()), (_REPLAY_TOPIC, topic.encode())]
+    marked = original._replace(headers=tuple(headers))
     return [*_encodings(marked), *_encodings(original)]

@@ -290,7 +290,7 @@ class Replay:
         if isinstance(original, str):
             self._skipped[original] += 1
             return
-        forms = replay_forms(original, self._group, letter.timestamp_ms)
+        forms = replay_forms(original, letter.source.topic, self._group, letter.timestamp_ms)
         if not forms:
             self._skipped["the record has too many headers"] += 1
             return
