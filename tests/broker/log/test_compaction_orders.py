@@ -124,3 +124,17 @@ def test_follower_that_missed_deletions_resets_once() -> None:
     assert copies.may_resume(2, 40, clean), "what it copied was clean by then"
     assert copies.may_resume(2, 40, clean._replace(forgetting_to=80))
     assert not copies.may_resume(2, 40, clean._replace(cleaned_to=99, forgetting_to=99))
+
+
+def test_tombstones_age_from_the_latest_plausible_time() -> None:
+    topic, dirt = TopicSettings(cleanup_policy="compact"), DirtyRange(100, 100 * KIB, 0, 0)
+    last = next_mark(NO_COMPACTION, NO_MARK, dirt, topic, 1_000, latest_ms=40 * DAY_MS)
+    assert ordered(last, now_ms=40 * DAY_MS, deletions=1) is None
+    assert ordered(last, now_ms=41 * DAY_MS, deletions=1).forget_to == 100
+
+
+def test_a_compaction_dated_in_the_future_does_not_keep_later_tombstones() -> None:
+    last = ordered(now_ms=400 * DAY_MS)
+    for hour in range(1, 30):
+        last = ordered(last, stop=100 + hour, now_ms=hour * HOUR_MS)
+    assert last.forget_to > 100

@@ -51,6 +51,7 @@ from streambus_broker.liveness.registration import (
     RemovedBrokerError,
 )
 from streambus_broker.liveness.storage_watch import CHECK_INTERVAL_S, StorageWatch
+from streambus_broker.liveness.stored_time import StoredTime
 from streambus_broker.liveness.unclean_elections import UNCLEAN_CHECK_S, UncleanElections
 from streambus_broker.log.store import LogStore
 from streambus_broker.network.listener import bind
@@ -377,6 +378,7 @@ class Broker(BrokerAliases):
             wake_jobs=self.jobs.wake_all,
             on_dropped=lambda partition_ids: self.queues.on_dropped(partition_ids),
         )
+        self._stored_time = StoredTime(node, self.meta_tree)
         server.steady_s, server.is_caught_up = node.steady_s, lambda: node.is_caught_up
         self.quorum = quorum = MetadataQuorum(
             node, origin, tree=self.meta_tree, gone=lambda peer: self.control.on_broker_down(peer)
@@ -469,6 +471,7 @@ class Broker(BrokerAliases):
         jobs.every(CHECK_INTERVAL_S, "watch_storage", storage.check)
         jobs.every(STALLS_S, "watch_stalls", self.status.check)
         jobs.every(STAMP_S, "stamp_directory", partial(node.stamps.check, quorum.propose))
+        jobs.every(STALLS_S, "store_time", self._stored_time.check)
         jobs.every(COMPARE_S, "compare_logs", LogComparison(node, quorum).check)
         jobs.every(REPORT_S, "topic_defaults", DefaultsReporter(node, quorum).check)
         outage = OutageLogger(self._cluster_problem, node.cluster_logger, node.steady_s)

@@ -130,7 +130,8 @@ class ClusterClock:
         self._wall_ms = wall_ms
         self._steady_s = steady_s
         self._unmocked_ms = unmocked_ms
-        self._read_at_ms = self._jumped_at_ms = self._held_until_ms = self._steady_ms()
+        self._read_at_ms = self._steady_ms()
+        self._jumped_at_ms = self._follows_at_ms = self._held_until_ms = self._read_at_ms
         self._wall_offset_ms = (unmocked_ms() or wall_ms()) - self._read_at_ms
         self._jump_ms = 0  # the sum of the jumps that are not adopted yet
         self._agreed: TimeRange | None = None
@@ -225,7 +226,7 @@ class ClusterClock:
         """Compare the clock at the start with a time of the broker's previous run."""
         gap_ms = self._wall_offset_ms + self._read_at_ms - stored_ms
         if gap_ms < -TOLERANCE_MS:
-            self._jump_ms, self._jumped_at_ms = gap_ms, self._read_at_ms - _FOLLOW_BACK_MS
+            self._jump_ms = gap_ms
         elif gap_ms > _DOWNTIME_MS_MAX:
             self._held_until_ms = self._read_at_ms + SETTLE_MS_MIN
         self._cached = None
@@ -296,12 +297,13 @@ class ClusterClock:
         step_ms = offset_ms - self._wall_offset_ms
         if abs(step_ms) > TOLERANCE_MS + (at_ms - self._read_at_ms) * _SLEW_RATIO_MAX:
             self._jump_ms, self._jumped_at_ms = self._jump_ms + step_ms, at_ms
+            self._follows_at_ms = at_ms + _FOLLOW_BACK_MS
         self._wall_offset_ms, self._read_at_ms, self._cached = offset_ms, at_ms, None
         if self._jump_ms and self._is_jump_over():
             self._jump_ms = 0
         former_ms = offset_ms - self._jump_ms
         earliest_ms, latest_ms = min(former_ms, offset_ms), max(former_ms, offset_ms)
-        is_recent = at_ms - self._jumped_at_ms < _FOLLOW_BACK_MS
+        is_recent = at_ms < self._follows_at_ms
         return TimeRange(former_ms if is_recent else earliest_ms, earliest_ms, latest_ms)
 
     def _is_jump_over(self) -> bool:

@@ -153,7 +153,7 @@ class TransactionCoordinator:
         if self._node.state.cluster.level < (needed := Feature.BOUND_PRODUCERS.level):
             detail = f"binding a producer requires cluster level {needed}: finalize the upgrade"
             raise RefusedError(ErrorCode.UNSUPPORTED_VERSION, detail)
-        limit, now_ms = self._node.config.transaction_outcomes_max, self._node.local_time_ms()
+        limit, now_ms = self._node.config.transaction_outcomes_max, self._node.time.latest_ms()
         self._coordinator.store([bindings.bind(self.known, request, owner, limit, now_ms)])
 
     def add_to_transaction(self, requested: Sequence[Enlistment]) -> list[PartitionAnswer]:
@@ -162,7 +162,7 @@ class TransactionCoordinator:
         for each in requested:
             by_transaction.setdefault((each.transaction_id, each.epoch), []).append(each)
         responses: dict[tuple[int, int], PartitionAnswer] = {}
-        now_ms = self._node.local_time_ms()
+        now_ms = self._node.time.latest_ms()
         for (transaction_id, epoch), batch in by_transaction.items():
             partitions = [Participant(*each[2:5]) for each in batch]
             first = batch[0]
@@ -196,7 +196,7 @@ class TransactionCoordinator:
             RefusedError: The transaction already has the other outcome, or an input partition was
                 reassigned. In the latter case it stays open, and nothing is stored.
         """
-        now_ms, commit = self._node.local_time_ms(), request.commit
+        now_ms, commit = self._node.time.latest_ms(), request.commit
         if commit and self._node.loop.time() < self._commits_from_s:
             detail = "the coordinator has lost records, and is collecting open transactions"
             raise RefusedError(ErrorCode.TOO_BUSY, detail)
@@ -233,7 +233,7 @@ class TransactionCoordinator:
         Raises:
             RefusedError: The transaction has the other outcome, or the append failed.
         """
-        known, now_ms = self.known.by_id.get(transaction_id), self._node.local_time_ms()
+        known, now_ms = self.known.by_id.get(transaction_id), self._node.time.latest_ms()
         ending = []
         if commit or known is None or known.state is State.OPEN:
             ending = transactions.end(self.known, transaction_id, now_ms, commit=commit, wrote=True)
@@ -263,7 +263,7 @@ class TransactionCoordinator:
                 f" `streambus transaction abort {transaction_id}`"
             )
             raise RefusedError(ErrorCode.TRANSACTION_ENDED, detail)
-        now_ms = self._node.local_time_ms()
+        now_ms = self._node.time.latest_ms()
         self._store(transactions.abort(self.known, transaction_id, now_ms))
 
     def abort_orphaned(self) -> None:
@@ -296,7 +296,7 @@ class TransactionCoordinator:
         if own_id in ends:
             self._commits_from_s = self._node.loop.time() + 2 * HANGING_S
         for entries in recovery.abort_truncated(
-            self.known, ends, own_id, self._node.local_time_ms()
+            self.known, ends, own_id, self._node.time.latest_ms()
         ):
             self._store(entries)
 
@@ -314,7 +314,7 @@ class TransactionCoordinator:
             requested.transaction_id,
             requested.epoch,
             partition,
-            self._node.local_time_ms(),
+            self._node.time.latest_ms(),
         )
         self._store(entries)
         return state
@@ -335,7 +335,7 @@ class TransactionCoordinator:
             RefusedError: The producer is fenced, or the change or a marker was not committed in
                 time.
         """
-        now_ms = self._node.local_time_ms()
+        now_ms = self._node.time.latest_ms()
         entries = transactional_ids.initialize(
             self.known, name, id_and_epoch, spare_id, timeout_ms, now_ms
         )
@@ -356,7 +356,7 @@ class TransactionCoordinator:
         """
         transaction_id, epoch = id_and_epoch
         transactions.check_producer(self.known, transaction_id, epoch, name)
-        now_ms = self._node.local_time_ms()
+        now_ms = self._node.time.latest_ms()
         self._store(
             transactions.add_to_transaction(
                 self.known, transaction_id, epoch, partitions, client, now_ms, reused=True
@@ -375,7 +375,7 @@ class TransactionCoordinator:
             RefusedError: The producer is fenced, or the outcome or a marker was not committed in
                 time.
         """
-        now_ms = self._node.local_time_ms()
+        now_ms = self._node.time.latest_ms()
         entries = transactional_ids.end(
             self.known, name, id_and_epoch, spare_id, now_ms, commit=commit, bump=bump
         )
@@ -459,7 +459,7 @@ class TransactionCoordinator:
         Raises:
             RefusedError: The change could not be stored.
         """
-        now_ms, entries = self._node.local_time_ms(), []
+        now_ms, entries = self._node.time.latest_ms(), []
         pending = transactions.pending_offsets_for(self.known, marker.transaction_id, marker.epoch)
         for name, offsets in pending.items():
             group = self._coordinator.shard.groups.get(name)
@@ -558,7 +558,8 @@ class TransactionCoordinator:
         """
         self.transaction_requests.expire(self._node.session_clock.now_s())
         self.offset_requests.expire(self._node.session_clock.now_s())
-        now_ms = self._node.local_time_ms()
+        if (now_ms := self._node.time.earliest_ms()) is None:
+            return
         entries = transactions.expire(self.known, now_ms) + bindings.expire(self.known, now_ms)
         entries += self._outcome_expiry.advance(self.known, self._node.loop.time())
         for start in range(0, len(entries), _EXPIRY_BATCH_MAX):

@@ -217,6 +217,13 @@ class PartitionLog:
                 self._trusted_ms = timestamp_ms
         return self._arrived_ms if is_missing or timestamp_ms > self._trusted_ms else timestamp_ms
 
+    def is_timestamp_recent(self, timestamp_ms: int, since_ms: int) -> bool:
+        """Whether a batch's own timestamp lies between ``since_ms`` and the present.
+
+        Retention keeps such a batch: its arrival time may be from a clock that was behind.
+        """
+        return since_ms <= timestamp_ms <= self.clock_ms() + TIMESTAMP_AHEAD_MS_MAX
+
     def truncate_to(self, next_offset: int, end_position: int, max_timestamp_ms: int) -> None:
         """Record that everything from ``next_offset`` on was truncated."""
         self.setbacks += next_offset < self.high_watermark

@@ -274,7 +274,7 @@ class MetadataQuorum:
             logger.warning("start", _SHORT_LOG, category="cluster")
         self.machine.on_change = node.adopt
         self.machine.on_restore = node.apply_all_metadata
-        self._clock_ms = node.clock_ms
+        self._clock_ms: Callable[[], int] = lambda: max(node.clock_ms(), node.time.latest_ms())
 
     @property
     def cluster_id(self) -> str:

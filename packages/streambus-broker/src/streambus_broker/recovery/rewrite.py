@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 
 from streambus_broker.coordinators.corrections import build_corrections, encode_batches
 from streambus_broker.errors import RecoveryError
+from streambus_broker.liveness.stored_time import stored_time_ms
 from streambus_broker.log.keys import ALL_PARTITIONS, METADATA_END_KEY, repaired_key
 from streambus_broker.log.store import LogStore
 from streambus_broker.quorum.identity import RECOVERING_KEY, replace_identity
@@ -116,7 +117,7 @@ def _correct_coordination(plan: RecoveryPlan, opened: _OpenDirectory) -> None:
     """
     survivor, survey = opened.survivor, opened.survivor.survey
     store = LogStore(opened.data, survivor.directory.path, 0)
-    ends, now_ms = plan.end_offsets, survivor.doors.clock_ms()
+    ends, now_ms = plan.end_offsets, max(survivor.doors.clock_ms(), stored_time_ms(opened.meta))
     for partition_id, choice in plan.choices.items():
         if choice.topic != COORDINATION_TOPIC:
             continue

@@ -81,7 +81,7 @@ class CertificatesApi:
             detail = f"{request.kind!r:.40} {request.name!r:.200} is not a valid certificate owner"
             return RevokeCertificatesResponse(ErrorCode.INVALID_REQUEST, detail)
         try:
-            now_s = self._node.clock_ms() // 1000
+            now_s = max(self._node.clock_ms(), self._node.time.latest_ms()) // 1000
             await self._quorum.propose(RevokeCertificates(str(owner), now_s))
         except RefusedError as error:
             return RevokeCertificatesResponse(error.code, error.detail)
