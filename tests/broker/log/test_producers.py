@@ -116,17 +116,55 @@ def begin(states: ProducerStates, producers: range) -> None:
         states.record_append(header_of(1, producer, 0, 0), producer)
 
 
-def test_full_partition_evicts_the_longest_idle_producer() -> None:
+def test_full_partition_still_recognises_every_retry() -> None:
     limits = ProducerLimits(partition_max=16)
+    states, restored, compacted = ProducerStates(limits), ProducerStates(), ProducerStates()
+    begin(states, range(300))
+    assert limits.count <= 16
+    restored.load(states.encode(300))
+    compacted.load_before(states.encode_before(300))
+    states.load_before(states.encode_before(100))
+    for each in (states, restored, compacted):
+        for producer in range(300):
+            assert each.check(header_of(1, producer, 0, 0)).base_offset == producer
+            assert each.check(header_of(1, producer, 0, 1)) is None
+    states.record_append(header_of(1, 5, 0, 1), 300)
+    assert states.check(header_of(1, 5, 0, 0)).base_offset == 5
+    assert limits.count + limits.packed_count == 300
+
+
+def test_full_broker_packs_its_longest_idle_producer() -> None:
+    limits = ProducerLimits(broker_max=10)
+    idle, live = ProducerStates(limits), ProducerStates(limits)
+    begin(idle, range(10))
+    idle.record_append(header_of(1, 0, 0, 1), 10)
+    begin(live, range(2))
+    assert [each[0] for each in live.last_batches()] == [0, 1]
+    assert [each[0] for each in idle.last_batches()] == [0, *range(3, 10)]
+
+
+@pytest.mark.parametrize("limit", ["partition_packed_max", "broker_packed_max"])
+def test_new_producers_wait_until_old_ones_cannot_retry(limit: str) -> None:
+    limits = ProducerLimits(10, 10)
+    setattr(limits, limit, 20)
     states = ProducerStates(limits)
-    begin(states, range(16))
-    states.record_append(header_of(1, 0, 0, 1), 16)  # the first of them is busy again
-    begin(states, range(17, 1_000))
-    assert len(states) <= 16
-    assert limits.count == len(states)
-    assert states.check(header_of(1, 999, 0, 1)) is None
-    with pytest.raises(SequenceError):
-        states.check(header_of(1, 1, 0, 1))
+    begin(states, range(100, 130))
+    for _ in range(4):
+        assert refusal(states, 1, 0, 0) is ErrorCode.TOO_BUSY
+        assert states.check(header_of(1, 100, 0, 0)) is not None
+        assert states.check(header_of(1, 100, 0, 1)) is None
+        states.expire(1_000, retry_rounds=3)
+    assert states.check(header_of(1, 7, 0, 0)) is None
+    assert limits.packed_count == 4
+
+
+def test_short_expiry_outlasts_the_retries() -> None:
+    states, expiry = ProducerStates(), ProducerExpiry(1_000, 0.0)
+    appended(states, (1, 0))
+    for second in range(1, 902):
+        assert states.check(header_of(1, 7, 0, 0)) is not None
+        states.expire(expiry.due(second), expiry.retry_rounds)
+    assert len(states) == 0
 
 
 def test_busy_producer_is_not_evicted_by_new_producers() -> None:
@@ -142,10 +180,11 @@ def test_all_partitions_together_keep_to_the_limit_of_the_broker() -> None:
     partitions = [ProducerStates(limits) for _ in range(10)]
     for states in partitions:
         begin(states, range(100))
-    assert limits.count == sum(map(len, partitions)) <= 40 + len(partitions)
+    assert limits.count <= 40
+    assert limits.count + limits.packed_count == sum(map(len, partitions))
     for states in partitions:
         states.clear()
-    assert limits.count == 0
+    assert limits.count == limits.packed_count == 0
 
 
 @pytest.mark.parametrize(

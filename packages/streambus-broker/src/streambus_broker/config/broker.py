@@ -473,15 +473,20 @@ class BrokerConfig(ConfigAliases):
     auto_create_topics: bool = setting(False, "create a topic on the first produce to it")
     producers_per_partition_max: int = setting(
         2_000,
-        "maximum idempotent producers tracked per partition; the longest idle are evicted",
+        "idempotent producers per partition with unpacked state; up to 50,000 more are packed,"
+        " and then new ones wait",
         minimum=10, maximum=1_000_000,
     )  # fmt: skip
     producers_max: int = setting(
-        100_000, "maximum idempotent producers tracked per broker; about 1 KB of memory each",
+        100_000,
+        "idempotent producers per broker with unpacked state, about 1 KB each; up to a million"
+        " more are packed, and then new ones wait",
         minimum=10, maximum=100_000_000,
     )  # fmt: skip
     producer_idle_ms_max: int = setting(
-        DAY_MS, "time in ms after which a partition expires the state of an idle producer",
+        DAY_MS,
+        "time in ms after which a partition expires the state of an idle producer; retries are"
+        " recognised for at least 15 minutes",
         minimum=SECOND_MS, maximum=INT64_MAX,
     )  # fmt: skip
     group_retention_ms: int = setting(

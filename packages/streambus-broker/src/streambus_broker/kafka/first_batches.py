@@ -10,9 +10,11 @@ Source: KAFKA-14359 (first batch overtaken), KIP-890 (each transaction starts at
 
 from __future__ import annotations
 
+from streambus_broker.log.producers import RETRY_WINDOW_S
 from streambus_protocol import NamedTuple
 
 _PENDING_MAX = 10_000
+_BUCKETS = 100_003
 
 
 class ProducerPartition(NamedTuple):
@@ -28,16 +30,26 @@ class PendingFirstBatches:
     """Tracks, per producer epoch and partition, first batches received but not acknowledged."""
 
     def __init__(self) -> None:
-        self._streams: dict[ProducerPartition, None] = {}
+        self._streams: dict[ProducerPartition, float] = {}  # until when a retry may come
+        self._dropped: dict[int, float] = {}  # the latest such time in each bucket of producer ids
 
     def __contains__(self, stream: ProducerPartition) -> bool:
         return stream in self._streams
 
-    def add(self, stream: ProducerPartition) -> None:
-        """Record the arrival of a batch with sequence number 0; if full, evict the oldest entry."""
-        self._streams[stream] = None
+    def add(self, stream: ProducerPartition, now_s: float) -> None:
+        """Record the arrival of a batch with sequence number 0.
+
+        If the table is full, its oldest entry is kept only approximately: see `may_have_dropped`.
+        """
+        self.discard(stream)
+        self._streams[stream] = now_s + RETRY_WINDOW_S
         if len(self._streams) > _PENDING_MAX:
-            del self._streams[next(iter(self._streams))]
+            oldest = next(iter(self._streams))
+            self._dropped[oldest.producer_id % _BUCKETS] = self._streams.pop(oldest)
+
+    def may_have_dropped(self, stream: ProducerPartition, now_s: float) -> bool:
+        """Whether the first batch may be missing without an entry, so that later ones must wait."""
+        return now_s < self._dropped.get(stream.producer_id % _BUCKETS, now_s)
 
     def discard(self, stream: ProducerPartition) -> None:
         """Record that the first batch is in the log."""

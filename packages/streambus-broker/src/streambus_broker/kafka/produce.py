@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from itertools import islice
 from operator import itemgetter
 from time import thread_time
@@ -25,6 +26,7 @@ from streambus_broker.log.record_limits import (
     check_limits,
 )
 from streambus_broker.network.calls import TIME_SLICE_S, Call, run_in_thread
+from streambus_broker.partitions.append import is_duplicate
 from streambus_broker.requests.authorizer import Resource
 from streambus_protocol import (
     ACKS_ALL,
@@ -44,7 +46,6 @@ from streambus_protocol.kafka import (
     decode_record_batch,
     decode_response,
     encode_response,
-    kafka_code_of,
     read_record_batch_header,
     wrap_produced_batch,
     wrap_record_batch,
@@ -154,7 +155,7 @@ class ProduceCall(OrderedCall):
 
     @property
     def validated_logs(self) -> list[PartitionLog | None]:
-        """The log for which each batch was validated; None if its partition was not here."""
+        """The log for which each batch was validated; with None, it cannot be appended."""
         return self._logs
 
     def join(self, frames: deque[bytes]) -> None:
@@ -218,20 +219,12 @@ class ProduceCall(OrderedCall):
             log = node.logs.get((topic, partition))
             try:
                 batch = self._validate_and_wrap(index, topic, partition, log, records)
-            except TimestampError as error:
-                self._refused[index] = (KafkaErrorCode.INVALID_TIMESTAMP, str(error))
-                self._mistimed[index] = error.indexes[:_RECORD_ERRORS_MAX]
-            except DelayError as error:
-                self._refused[index] = (KafkaErrorCode.INVALID_RECORD, str(error))
-                self._mistimed[index] = error.indexes[:_RECORD_ERRORS_MAX]
-            except RecordSizeError as error:
-                self._refused[index] = (KafkaErrorCode.INVALID_RECORD, str(error))
-            except BatchError as error:
-                unknown = isinstance(error, UnsupportedBatchError)
-                code = KafkaErrorCode.INVALID_RECORD if unknown else kafka_code_of(error.code)
-                self._refused[index] = (code, str(error))
-            except RefusedError as error:
-                self._refused[index] = (kafka_code(error.code), error.detail)
+            except (TimestampError, DelayError, RecordSizeError, BatchError, RefusedError) as error:
+                if (retry := _wrap_duplicate(log, records)) is None:
+                    self._refuse(index, error)
+                else:  # it was valid under the settings and the time of its first attempt
+                    checked.append(ProducePartition(topic, partition, retry))
+                    self._logs.append(None)
             else:
                 if batch is None:
                     self._next = index
@@ -246,6 +239,17 @@ class ProduceCall(OrderedCall):
         # A producer with acks=0 learns of a failure when the connection closes.
         acks = ACKS_LEADER if codec.acks == ACKS_NONE else codec.acks
         return ProduceRequest(acks, max(0, codec.timeout_ms), tuple(checked))
+
+    def _refuse(self, index: int, error: Exception) -> None:
+        code, detail = KafkaErrorCode.INVALID_RECORD, str(error)
+        if isinstance(error, TimestampError | DelayError):
+            self._mistimed[index] = error.indexes[:_RECORD_ERRORS_MAX]
+            if isinstance(error, TimestampError):
+                code = KafkaErrorCode.INVALID_TIMESTAMP
+        elif not isinstance(error, RecordSizeError | UnsupportedBatchError):
+            assert isinstance(error, BatchError | RefusedError)
+            code = kafka_code(error.code)
+        self._refused[index] = (code, detail)
 
     def _name_of(self, topic: str | bytes) -> str:
         """StreamBus's name of the topic that a client gives by name or by id."""
@@ -336,14 +340,16 @@ class ProduceCall(OrderedCall):
         """
         firsts = _FIRST_BATCHES.setdefault(self._node, PendingFirstBatches())
         is_v2 = self.version >= _TRANSACTIONS_V2_VERSION and self._codec.is_transactional
+        now_s = self._node.steady_s()
         if sequence == 0:
-            firsts.add(stream)
+            firsts.add(stream, now_s)
             self._first_batches[index] = stream
         elif leads and (is_v2 or stream in firsts):
             detail = f"producer {stream.producer_id} has to send sequence number 0 first"
             refusal = self._node.replica(stream.topic, stream.partition).refusal
-            now_s = self._node.steady_s()
             raise RefusedError(*refusal.report(ErrorCode.OUT_OF_ORDER_SEQUENCE, detail, now_s))
+        elif leads and firsts.may_have_dropped(stream, now_s):
+            raise RefusedError(ErrorCode.TOO_BUSY, "too many first batches are still missing")
 
     # --- the response --------------------------------------------------------------------------
 
@@ -428,6 +434,15 @@ class ProduceCall(OrderedCall):
         if error == ErrorCode.TRANSACTION_ENDED and self.version >= _ABORTABLE_VERSION:
             return KafkaErrorCode.TRANSACTION_ABORTABLE
         return kafka_code(error) if self._name_of(topic) else KafkaErrorCode.UNKNOWN_TOPIC_ID
+
+
+def _wrap_duplicate(log: PartitionLog | None, records: memoryview) -> bytes | None:
+    """Prepend StreamBus's header to a batch that the log has already; None for any other."""
+    with suppress(BatchError):
+        if log is not None and read_record_batch_header(records).producer_id >= 0:
+            batch = wrap_record_batch(records)
+            return batch if is_duplicate(log, batch) else None
+    return None
 
 
 def _expanded_bytes_max(log: PartitionLog) -> int:

@@ -10,6 +10,7 @@ preserves those numbers.
 
 from __future__ import annotations
 
+from contextlib import closing
 from typing import TYPE_CHECKING
 
 import msgpack
@@ -26,7 +27,7 @@ from streambus_broker.log.marker_index import MarkerIndex
 from streambus_broker.log.producers import ProducerStates
 from streambus_broker.log.transactions import CONTROL, TRANSACTIONAL, is_marker, retires_producer_id
 from streambus_protocol import read_batch_header
-from streambus_storage import WriteBatch
+from streambus_storage import StorageError, WriteBatch
 
 if TYPE_CHECKING:
     from streambus_broker.log.mark_reader import LogStateReader
@@ -43,14 +44,19 @@ def store_mark(tree: LSMTree, log: PartitionLog) -> None:
     Raises:
         StorageError: The previous snapshot remains valid.
     """
+    batch = WriteBatch()
+    add_mark(batch, log)
+    tree.write(batch)
+    log.marked_offset = log.next_offset
+
+
+def add_mark(batch: WriteBatch, log: PartitionLog) -> None:
+    """Add the entries of `store_mark` to a write, after which ``marked_offset`` must be set."""
     producers, transactions = log.producers.encode(log.next_offset), log.transactions.encode()
     state = [log.high_watermark, producers, transactions]
-    batch = WriteBatch()
     batch.put(state_key(log.partition_id), msgpack.packb(state))
     if log.compaction.marks:
         batch.put(compaction_key(log.partition_id), log.compaction.encode())
-    tree.write(batch)
-    log.marked_offset = log.next_offset
 
 
 def write_empty_snapshot(tree: LSMTree, log: PartitionLog, offset: int) -> None:
@@ -117,13 +123,14 @@ def replay_producer_state(tree: LSMTree, log: PartitionLog, offset: int) -> None
         StorageError: The tree cannot be read.
     """
     start = batch_key(log.partition_id, offset)
-    found = tree.scan(start, partition_prefix(log.partition_id + 1))
     try:
-        for _, value in found:
-            header = read_batch_header(value, TOTALS_BYTES)
-            update_producer_state(log, header, header.base_offset, value)
-    finally:
-        found.close()
+        with closing(tree.scan(start, partition_prefix(log.partition_id + 1))) as found:
+            for _, value in found:
+                header = read_batch_header(value, TOTALS_BYTES)
+                update_producer_state(log, header, header.base_offset, value)
+    except StorageError:
+        log.producers.clear()  # retention would store the partial state as a snapshot
+        raise
     mark = log.compaction.last_mark
     if mark.is_beside_log and offset < mark.clean_to:
         log.producers.load_before(mark.producers)

@@ -8,7 +8,7 @@ says whether it may be in the log:
 - ``OUT_OF_ORDER_SEQUENCE``: the batch is not in the log. A batch before it is missing, or it
   overlaps another.
 - ``DUPLICATE_SEQUENCE``: the batch is in the log, but its offset is no longer known.
-- ``UNKNOWN_PRODUCER_ID``: the outcome is unknown; the producer's state was evicted or expired, or
+- ``UNKNOWN_PRODUCER_ID``: the outcome is unknown; the producer's state has expired, or
   the producer never wrote here.
 - ``INVALID_PRODUCER_EPOCH``: the outcome is unknown; a newer epoch of this id has written since.
 
@@ -16,17 +16,25 @@ The producer state is derived from the batch headers in the log, and from the co
 batches that were removed. So followers have the same state, and a new leader or a restarted broker
 needs only its own replica.
 
-Memory is bounded. A partition evicts its longest-idle producers when it exceeds its own limit, or
-when all partitions together exceed the broker's limit. An evicted producer continues with a new
-epoch. Only a batch that is in flight during the eviction fails.
+A first batch, or any batch of a Kafka producer, looks new once its producer is forgotten. So a
+limit never forgets a producer that may still retry:
+
+1. Beyond the partition's or the broker's limit, the longest idle producers are *packed*: their
+   state is kept as the bytes of its snapshot row, and unpacked when they write again.
+2. A packed producer is forgotten when it expires, or earlier if many are packed. It is never
+   forgotten within `RETRY_WINDOW_S` of its last write.
+3. If no more can be packed, the leader refuses new producers with ``TOO_BUSY``.
 
 Source: KIP-98, KIP-360.
 """
 
 from __future__ import annotations
 
-import sys
-from typing import TYPE_CHECKING
+import math
+import weakref
+from collections import OrderedDict
+from operator import index
+from typing import TYPE_CHECKING, Any
 
 import msgpack
 
@@ -34,19 +42,23 @@ from streambus_broker.errors import RefusedError
 from streambus_protocol import KAFKA_MAGIC, ErrorCode, NamedTuple
 
 if TYPE_CHECKING:
-    from collections.abc import Container, Iterator
+    from collections.abc import Collection, Iterable, Iterator
 
     from streambus_protocol import BatchHeader
 
 BATCHES_RETAINED = 5  # as in Kafka: the most batches that a producer may have in flight
 SEQUENCE_MASK = 2**31 - 1
-_EXPIRY_INTERVAL_S_MAX = 60.0
+RETRY_WINDOW_S = 900
+"""Three times the longest default delivery timeout of common clients, which is librdkafka's."""
+_EXPIRY_INTERVAL_S_MAX = 60
+_PACKED_SHARE = 5  # above 1/5 of a limit on packed producers, old ones make room for a burst
+_ROUND_BYTES, _ROUNDS_MASK = 5, 2**32 - 1
 _new_tuple = tuple.__new__  # bypasses the NamedTuple constructor's extra call
 _EVICTED_SHARE = 8  # evict 1/8 of the producers at once, so that scans are rare
 
 
 class SequenceError(RefusedError):
-    """A producer's batch is out of sequence; the log is unchanged."""
+    """A producer's batch is out of sequence, or cannot be tracked; the log is unchanged."""
 
 
 class AppendedBatch(NamedTuple):
@@ -62,17 +74,26 @@ class ProducerLimits:
     """Limits on the number of tracked producers, shared by all partitions of a broker.
 
     Attributes:
-        partition_max: The limit per partition.
-        broker_max: The limit across partitions; each partition may exceed it by one producer.
-        count: The current total across partitions.
+        partition_max: The limit on unpacked producers per partition.
+        broker_max: The limit on unpacked producers across partitions.
+        partition_packed_max: The limit on packed producers per partition, and so on its snapshot.
+        broker_packed_max: The limit on packed producers across partitions; about 150 bytes each.
+        unpacked: The unpacked producers with their partitions, the longest idle first.
+        packed_count: The number of packed producers across partitions.
     """
-
-    __slots__ = ("broker_max", "count", "partition_max")
 
     def __init__(self, partition_max: int = 2_000, broker_max: int = 100_000) -> None:
         self.partition_max = partition_max
         self.broker_max = broker_max
-        self.count = 0
+        self.partition_packed_max = 50_000
+        self.broker_packed_max = 1_000_000
+        self.unpacked: OrderedDict[_Producer, weakref.ref[ProducerStates]] = OrderedDict()
+        self.packed_count = 0
+
+    @property
+    def count(self) -> int:
+        """The number of unpacked producers across partitions."""
+        return len(self.unpacked)
 
 
 class ProducerExpiry:
@@ -81,13 +102,17 @@ class ProducerExpiry:
     Args:
         idle_ms_max: How long a producer may write nothing, milliseconds.
         now_s: The time, seconds.
+
+    Attributes:
+        retry_rounds: The number of checks in `RETRY_WINDOW_S`.
     """
 
-    __slots__ = ("_interval_s", "_next_s", "_rounds_max")
+    __slots__ = ("_interval_s", "_next_s", "_rounds_max", "retry_rounds")
 
     def __init__(self, idle_ms_max: int, now_s: float) -> None:
         self._interval_s = min(_EXPIRY_INTERVAL_S_MAX, idle_ms_max / 1000)
         self._rounds_max = max(1, round(idle_ms_max / 1000 / self._interval_s))
+        self.retry_rounds = math.ceil(RETRY_WINDOW_S / self._interval_s)
         self._next_s = now_s + self._interval_s
 
     def due(self, now_s: float) -> int:
@@ -105,6 +130,7 @@ class _Producer:
     """The state of one producer.
 
     Attributes:
+        producer_id: Its id.
         epoch: Its newest epoch.
         next_sequence: The first sequence number of its next batch in that epoch.
         batches: The producer's most recent batches, oldest first.
@@ -112,14 +138,30 @@ class _Producer:
         idle_rounds: The number of `ProducerStates.expire` rounds since its last write.
     """
 
-    __slots__ = ("batches", "epoch", "idle_rounds", "last_offset", "next_sequence")
+    __slots__ = ("batches", "epoch", "idle_rounds", "last_offset", "next_sequence", "producer_id")
 
-    def __init__(self, epoch: int) -> None:
+    def __init__(self, producer_id: int, epoch: int) -> None:
+        self.producer_id = producer_id
         self.epoch = epoch
         self.next_sequence = 0
         self.batches: list[AppendedBatch] = []
         self.last_offset = -1
         self.idle_rounds = 0
+
+    @classmethod
+    def from_row(cls, row: list[Any]) -> _Producer:
+        """Decode a snapshot's row."""
+        producer_id, epoch, idle_rounds, batches = row
+        producer = cls(index(producer_id), epoch)
+        producer.idle_rounds = idle_rounds & _ROUNDS_MASK
+        producer.batches = [AppendedBatch(*batch) for batch in batches]
+        producer.next_sequence = (producer.batches[-1].last_sequence + 1) & SEQUENCE_MASK
+        producer.last_offset = index(producer.batches[-1].last_offset)
+        return producer
+
+    def row(self) -> list[Any]:
+        """The producer's row in a snapshot."""
+        return [self.producer_id, self.epoch, self.idle_rounds, self.batches]
 
 
 def last_sequence(header: BatchHeader) -> int:
@@ -135,33 +177,46 @@ class ProducerStates:
             limits.
 
     Attributes:
-        kept: The ids of open transactions, which are never evicted.
+        kept: The ids of open transactions, which are never expired.
     """
 
-    __slots__ = ("_limits", "_producers", "kept")
+    __slots__ = ("__weakref__", "_limits", "_packed", "_producers", "_round", "kept")
 
     def __init__(self, limits: ProducerLimits | None = None) -> None:
-        self.kept: Container[int] = ()
+        self.kept: Collection[int] = ()
         self._limits = limits or ProducerLimits()
         self._producers: dict[int, _Producer] = {}
+        self._packed: dict[int, bytes] = {}  # the round of the last write, then the snapshot row
+        self._round = 0  # the number of `expire` calls
 
     def __len__(self) -> int:
-        return len(self._producers)
+        return len(self._producers) + len(self._packed)
 
     @property
     def last_offset(self) -> int:
         """The offset of the newest known batch of any producer; -1 for none."""
-        return max((each.last_offset for each in self._producers.values()), default=-1)
+        return max((each.last_offset for each in self._all()), default=-1)
+
+    @property
+    def is_full(self) -> bool:
+        """Whether new producers are refused (rule 3)."""
+        limits = self._limits
+        return (
+            len(self) >= limits.partition_max + limits.partition_packed_max
+            or limits.count + limits.packed_count >= limits.broker_max + limits.broker_packed_max
+        )
 
     def epoch_of(self, producer_id: int) -> int:
         """The epoch of a producer's last batch; -1 for an unknown producer."""
-        producer = self._producers.get(producer_id)
+        producer = self._producers.get(producer_id) or self._read_packed(producer_id)
         return -1 if producer is None else producer.epoch
 
     def last_batches(self) -> Iterator[tuple[int, int, AppendedBatch]]:
-        """Id, epoch and last batch of each producer."""
-        for producer_id, producer in self._producers.items():
-            yield producer_id, producer.epoch, producer.batches[-1]
+        """Id, epoch and last batch of each producer that is unpacked, or in a transaction."""
+        # A snapshot's producers are loaded, and may be packed, before its transactions.
+        packed = filter(None, map(self._read_packed, self.kept))
+        for producer in (*self._producers.values(), *packed):
+            yield producer.producer_id, producer.epoch, producer.batches[-1]
 
     def check(self, header: BatchHeader) -> AppendedBatch | None:
         """Validate the epoch and sequence number of an idempotent producer's batch.
@@ -181,15 +236,29 @@ class ProducerStates:
             and base >= 0
         ):
             return None
-        return _validate(producer, header)
+        producer = producer or self._read_packed(header.producer_id)
+        original = _validate(producer, header)
+        if producer is None and self.is_full:
+            raise SequenceError(
+                ErrorCode.TOO_BUSY,
+                "too many producers have written recently; reuse producers, or raise"
+                " producers_max and producers_per_partition_max",
+            )
+        return original
 
     def record_append(self, header: BatchHeader, base_offset: int) -> None:
         """Record a batch that is in the log, also during recovery and replication."""
         if header.producer_id < 0:
             return
         producer = self._producers.get(header.producer_id)
-        if producer is None or header.producer_epoch > producer.epoch:
-            producer = self._add_producer(header.producer_id, header.producer_epoch)
+        if producer is None:
+            known = self._read_packed(header.producer_id)
+            producer = known or _Producer(header.producer_id, header.producer_epoch)
+            self._add(producer)
+        else:
+            self._limits.unpacked.move_to_end(producer)
+        if header.producer_epoch > producer.epoch:
+            producer.epoch, producer.batches = header.producer_epoch, []
         last_offset = base_offset + header.last_offset_delta
         last = (header.base_sequence + header.last_offset_delta) & SEQUENCE_MASK
         batches = producer.batches
@@ -201,68 +270,100 @@ class ProducerStates:
         producer.last_offset = last_offset
         producer.idle_rounds = 0
 
-    def _add_producer(self, producer_id: int, epoch: int) -> _Producer:
+    def _add(self, producer: _Producer) -> None:
+        """Store a producer unpacked, after packing others to make room (rule 1)."""
         limits, producers = self._limits, self._producers
-        if producer_id not in producers:
-            limits.count += 1
-            if len(producers) >= limits.partition_max or limits.count > limits.broker_max:
-                self._evict()
-        producer = producers[producer_id] = _Producer(epoch)
+        self.discard(producer.producer_id)
+        if len(producers) >= limits.partition_max:
+            idle = [each for each in producers.values() if each.producer_id not in self.kept]
+            idle.sort(key=lambda each: each.last_offset)
+            for each in idle[: 1 + len(producers) // _EVICTED_SHARE]:
+                self._pack(each)
+        # Two at a time, so that an excess from open transactions shrinks again.
+        for _ in range(min(2, limits.count + 1 - limits.broker_max)):
+            oldest, partition = next(iter(limits.unpacked.items()))
+            if (states := partition()) is None:
+                del limits.unpacked[oldest]
+            elif oldest.producer_id in states.kept:
+                limits.unpacked.move_to_end(oldest)
+            else:
+                states._pack(oldest)
+        producers[producer.producer_id] = producer
+        limits.unpacked[producer] = weakref.ref(self)
+
+    def _pack(self, producer: _Producer) -> None:
+        self.discard(producer.producer_id)
+        written = (self._round - producer.idle_rounds).to_bytes(_ROUND_BYTES, signed=True)
+        self._packed[producer.producer_id] = written + msgpack.packb(producer.row())
+        self._limits.packed_count += 1
+
+    def _idle_rounds(self, packed: bytes) -> int:
+        return self._round - int.from_bytes(packed[:_ROUND_BYTES], signed=True)
+
+    def _read_packed(self, producer_id: int) -> _Producer | None:
+        if (packed := self._packed.get(producer_id)) is None:
+            return None
+        producer = _Producer.from_row(msgpack.unpackb(packed[_ROUND_BYTES:]))
+        producer.idle_rounds = self._idle_rounds(packed)
         return producer
 
-    def _evict(self) -> None:
-        """Evict the producers that have been idle longest."""
-        count = 1 + len(self._producers) // _EVICTED_SHARE
-        oldest = sorted(
-            (each for each in self._producers if each not in self.kept),
-            key=lambda each: self._producers[each].last_offset,
-        )
-        for producer_id in oldest[:count]:
-            self._remove(producer_id)
+    def _all(self) -> list[_Producer]:
+        return [*filter(None, map(self._read_packed, self._packed)), *self._producers.values()]
 
     def discard(self, producer_id: int) -> None:
-        """Record that a producer id will not be used again."""
-        if producer_id in self._producers:
-            self._remove(producer_id)
+        """Forget a producer, whose id will not be used again."""
+        if (producer := self._producers.pop(producer_id, None)) is not None:
+            del self._limits.unpacked[producer]
+        elif self._packed.pop(producer_id, None) is not None:
+            self._limits.packed_count -= 1
 
-    def _remove(self, producer_id: int) -> None:
-        del self._producers[producer_id]
-        self._limits.count -= 1
-
-    def expire(self, rounds_max: int) -> int:
+    def expire(self, rounds_max: int, retry_rounds: int = 0) -> int:
         """Expire producers with no write in the last ``rounds_max`` calls; return their count.
 
+        A producer stays packed for at least ``retry_rounds`` calls after its last write (rule 2).
         Call this at regular intervals. Expiry then depends on neither a clock nor the producers'
         timestamps.
         """
-        expired_ids = []
-        for producer_id, producer in self._producers.items():
+        self._round += 1
+        for producer in list(self._producers.values()):
             producer.idle_rounds += 1
-            if producer.idle_rounds > rounds_max and producer_id not in self.kept:
+            if producer.idle_rounds > rounds_max and producer.producer_id not in self.kept:
+                self._pack(producer)
+        limits = self._limits
+        excess = max(
+            len(self._packed) - limits.partition_packed_max // _PACKED_SHARE,
+            limits.packed_count - limits.broker_packed_max // _PACKED_SHARE,
+        )
+        expired_ids: list[int] = []
+        for producer_id, packed in self._packed.items():  # the longest idle first
+            idle = self._idle_rounds(packed)
+            if idle <= retry_rounds or (idle <= rounds_max and len(expired_ids) >= excess):
+                break
+            if producer_id not in self.kept:
                 expired_ids.append(producer_id)
         for producer_id in expired_ids:
-            self._remove(producer_id)
+            self.discard(producer_id)
         return len(expired_ids)
 
     def clear(self) -> None:
         """Forget all producers, because the log is reloaded or dropped."""
-        self._limits.count -= len(self._producers)
-        self._producers.clear()
+        for producer_id in [*self._producers, *self._packed]:
+            self.discard(producer_id)
 
     def encode(self, next_offset: int) -> bytes:
         """Encode the state, with the offset up to which it is valid."""
-        rows = [
-            [number, one.epoch, one.idle_rounds, one.batches]
-            for number, one in self._producers.items()
-        ]
-        packed: bytes = msgpack.packb([next_offset, rows])
-        return packed
+        packer = msgpack.Packer()
+        parts = [packer.pack_array_header(2), packer.pack(next_offset)]
+        parts.append(packer.pack_array_header(len(self)))
+        parts += [packed[_ROUND_BYTES:] for packed in self._packed.values()]
+        parts += [packer.pack(each.row()) for each in self._producers.values()]
+        return b"".join(parts)
 
     def encode_before(self, offset: int) -> bytes:
         """Encode the state of the batches before ``offset``, for `load_before`."""
         rows = [
-            [number, one.epoch, one.idle_rounds, batches]
-            for number, one in self._producers.items()
+            [one.producer_id, one.epoch, one.idle_rounds, batches]
+            for one in self._all()
             if (batches := [each for each in one.batches if each.base_offset < offset])
         ]
         packed: bytes = msgpack.packb([offset, rows])
@@ -276,23 +377,17 @@ class ProducerStates:
         Raises:
             ValueError: The data is not a producer snapshot; the state is unchanged.
         """
-        earlier = ProducerStates(ProducerLimits(sys.maxsize, sys.maxsize))
-        offset = earlier.load(data)
-        for number, one in list(self._producers.items()):
-            if one.last_offset < offset:
-                self._remove(number)
-            else:
+        offset, earlier = _decode(data)
+        merged = {one.producer_id: one for one in earlier}
+        for one in self._all():
+            if one.last_offset >= offset:
                 one.batches = [each for each in one.batches if each.base_offset >= offset]
-        for number, old in earlier._producers.items():
-            producer = self._producers.get(number)
-            if producer is None:
-                self._producers[number] = old
-                self._limits.count += 1
-            elif producer.epoch == old.epoch:
-                producer.batches = (old.batches + producer.batches)[-BATCHES_RETAINED:]
-        limits = self._limits
-        if len(self._producers) > limits.partition_max or limits.count > limits.broker_max:
-            self._evict()
+                old = merged.get(one.producer_id)
+                if old is not None and old.epoch == one.epoch:
+                    one.batches = (old.batches + one.batches)[-BATCHES_RETAINED:]
+                merged[one.producer_id] = one
+        self.clear()
+        self._add_all(merged.values())
 
     def load(self, data: bytes | memoryview) -> int:
         """Load the output of `encode`; return the offset up to which the state is valid.
@@ -301,22 +396,26 @@ class ProducerStates:
             ValueError: The data is not a producer snapshot; the state is empty.
         """
         self.clear()
-        try:
-            next_offset, rows = msgpack.unpackb(data)
-            for number, epoch, idle_rounds, batches in rows:
-                producer = self._add_producer(number, epoch)
-                producer.idle_rounds = idle_rounds
-                producer.batches.extend(AppendedBatch(*batch) for batch in batches)
-                producer.next_sequence = (producer.batches[-1].last_sequence + 1) & SEQUENCE_MASK
-                producer.last_offset = producer.batches[-1].last_offset
-        except (TypeError, ValueError, IndexError, msgpack.UnpackException) as exc:
-            self.clear()
-            raise ValueError(f"not a producer snapshot: {exc}") from exc
-        return int(next_offset)
+        next_offset, producers = _decode(data)
+        self._add_all(producers)
+        return next_offset
+
+    def _add_all(self, producers: Iterable[_Producer]) -> None:
+        for producer in sorted(producers, key=lambda each: each.last_offset):
+            self._add(producer)
+
+
+def _decode(data: bytes | memoryview) -> tuple[int, list[_Producer]]:
+    """Decode a snapshot; raise ValueError if it is none."""
+    try:
+        next_offset, rows = msgpack.unpackb(data)
+        return int(next_offset), [_Producer.from_row(row) for row in rows]
+    except (TypeError, ValueError, IndexError, msgpack.UnpackException) as exc:
+        raise ValueError(f"not a producer snapshot: {exc}") from exc
 
 
 def _validate(producer: _Producer | None, header: BatchHeader) -> AppendedBatch | None:
-    """Validate a batch that does not directly follow its producer's previous batch."""
+    """Validate a batch as `ProducerStates.check` does."""
     producer_id, epoch, base = header.producer_id, header.producer_epoch, header.base_sequence
     if base < 0 or epoch < 0 or producer_id < 0:
         raise SequenceError(
@@ -341,6 +440,8 @@ def _validate(producer: _Producer | None, header: BatchHeader) -> AppendedBatch 
         if not base:
             return None
         expected = 0
+    elif base == expected:
+        return None
     else:
         last = last_sequence(header)
         for batch in producer.batches:

@@ -40,6 +40,7 @@ from streambus_broker.log.keys import (
 )
 from streambus_broker.log.mark_reader import LogStateReader
 from streambus_broker.log.producer_snapshots import (
+    add_mark,
     load_producer_snapshot,
     replay_producer_state,
     update_producer_state,
@@ -450,6 +451,10 @@ class LogStore:
         freed_bytes = position - log.start_position
         mark = LogStartState(offset, log.next_offset, log.end_position, log.max_timestamp_ms)
         batch = WriteBatch()
+        marked_offset = log.marked_offset
+        if marked_offset < offset and log.producers:  # a restart cannot replay deleted batches
+            add_mark(batch, log)
+            marked_offset = log.next_offset
         compaction = log.compaction
         if compaction.clean_position > log.start_position:  # positions include deleted bytes
             walk = self.iter_batches(log, log.local_start_offset)
@@ -462,7 +467,7 @@ class LogStore:
         batch.put(log_start_key(log.partition_id), encode_log_start(mark))
         batch.delete_range(batch_key(log.partition_id, 0), batch_key(log.partition_id, offset))
         self.tree.write(batch)
-        log.compaction = compaction
+        log.compaction, log.marked_offset = compaction, marked_offset
         log.delete_before(offset, position)
         if offset >= log.next_offset:
             self.tail.invalidate(log.partition_id)

@@ -12,11 +12,13 @@ from typing import TYPE_CHECKING, NoReturn
 
 from streambus_broker.controller.links import check_not_mirror
 from streambus_broker.errors import RefusedError
+from streambus_broker.log.producers import AppendedBatch, SequenceError
 from streambus_broker.log.rewrite import check_keys
 from streambus_broker.log.transactions import TRANSACTIONAL
 from streambus_broker.partitions.node import after_append
 from streambus_protocol import (
     ACKS_ALL,
+    FRAME_BYTES_MAX,
     KAFKA_MAGIC,
     NO_PRODUCER_ID,
     BatchFlags,
@@ -69,6 +71,8 @@ class AppendResult(NamedTuple):
 def append(node: Node, replica: Replica, batch: bytes | memoryview, acks: int) -> AppendResult:
     """Append a batch to a partition that this broker leads, unless it is a duplicate.
 
+    A duplicate is recognised before every check whose result can change between attempts.
+
     Args:
         node: This broker.
         replica: The partition.
@@ -83,16 +87,19 @@ def append(node: Node, replica: Replica, batch: bytes | memoryview, acks: int) -
     """
     leader_state, stored = require_leader(node, replica)
     log = stored.log
-    if log.settings.importing:
+    if log.settings.importing and not is_duplicate(log, batch):
         _refuse_importing(node, log.topic, log.settings)
     try:
         header = check_produced_batch(batch, log.settings.max_message_bytes)
     except BatchTooLargeError:
-        if batch[_MAGIC_AT : _MAGIC_AT + 1] != _KAFKA or not node.settings.is_unset(
+        if _find_original(log, batch) is not None:
+            header = read_batch_header(batch)
+        elif batch[_MAGIC_AT : _MAGIC_AT + 1] == _KAFKA and node.settings.is_unset(
             log.topic, "max_message_bytes"
         ):
+            header = check_produced_batch(batch, _KAFKA_DEFAULT_BYTES)
+        else:
             raise
-        header = check_produced_batch(batch, _KAFKA_DEFAULT_BYTES)
     if header.flags & TRANSACTIONAL:
         _check_transaction(leader_state, log, header, acks)
     elif header.producer_id in log.transactions.open:
@@ -122,6 +129,22 @@ def append(node: Node, replica: Replica, batch: bytes | memoryview, acks: int) -
     done = base_offset, log.next_offset, append_time_ms, header.record_count, header.length
     result: AppendResult = _new_tuple(AppendResult, done)
     return result
+
+
+def is_duplicate(log: PartitionLog, batch: bytes | memoryview) -> bool:
+    """Whether an unchecked batch repeats one of the log, so that `append` would not write it."""
+    try:
+        return _find_original(log, batch) is not None
+    except SequenceError:
+        return False
+
+
+def _find_original(log: PartitionLog, batch: bytes | memoryview) -> AppendedBatch | None:
+    """Apply `ProducerStates.check` to a batch of any size; None if it is invalid or has no id."""
+    with suppress(ProtocolError):
+        if read_batch_header(batch).producer_id != NO_PRODUCER_ID:
+            return log.producers.check(check_produced_batch(batch, FRAME_BYTES_MAX))
+    return None
 
 
 def _stored_append_time_ms(node: Node, log: PartitionLog, offset: int, end: int) -> int:

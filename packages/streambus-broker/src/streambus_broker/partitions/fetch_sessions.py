@@ -432,7 +432,9 @@ class FetchSessions:
                 del session.due[partition_id]
                 # Producer state may not fit into this response, so the follower asks again.
                 retry = _error(position, ErrorCode.OFFSET_NOT_AVAILABLE)
-                responses.append(retry if log.remote else _out_of_range(position, log))
+                responses.append(
+                    retry if log.remote or log.producers else _out_of_range(position, log)
+                )
                 continue
             try:
                 batches = b"" if position.offset == log.next_offset else node.store.read(
@@ -501,15 +503,16 @@ def _data(
 
 
 def _out_of_range(position: ReplicaPosition, log: Any) -> ReplicaData:
-    """Restart a follower at the local start, with the start and producers of any remote records.
+    """Restart a follower at the local start, with the producers of deleted and remote records.
 
     The follower may be in sync, and be elected, before it gets another response.
     """
     error = _error(position, ErrorCode.OFFSET_OUT_OF_RANGE, log.local_start_offset)
-    if log.remote is None:
+    if log.remote is not None:
+        error = error._replace(high_watermark=log.earliest_offset)
+    elif not (log.producers and log.local_start_offset):
         return error
-    producers = log.producers.encode_before(log.local_start_offset)
-    return error._replace(high_watermark=log.earliest_offset, batches=producers)
+    return error._replace(batches=log.producers.encode_before(log.local_start_offset))
 
 
 def _error(position: ReplicaPosition, code: ErrorCode, log_start_offset: int = -1) -> ReplicaData:

@@ -81,7 +81,7 @@ class TruncateFully(NamedTuple):
     partition_id: int
     log_start_offset: int
     deleted_to: int = -1  # the leader's earliest offset, if it has remote records
-    producers: bytes = b""  # the producer state of those records
+    producers: bytes = b""  # the producer state of the records before the log start
 
 
 Action = Append | Truncate | TruncateFully

@@ -111,7 +111,7 @@ class Housekeeping:
         if rounds_max := self._producer_expiry.due(node.loop.time()):
             time_slice = TimeSlice(node.server, node.steady_s)
             for replica in list(node.replicas.values()):
-                replica.stored.producers.expire(rounds_max)
+                replica.stored.producers.expire(rounds_max, self._producer_expiry.retry_rounds)
                 await time_slice.yield_if_expired()
         await self._checkpoint_replicas()
 

@@ -14,7 +14,12 @@ from streambus_protocol import ErrorCode
 
 _IN_FLIGHT_S = 5.0
 _TEMPORARY = frozenset(
-    (ErrorCode.NOT_LEADER, ErrorCode.NOT_ENOUGH_REPLICAS, ErrorCode.STORAGE_FULL)
+    (
+        ErrorCode.NOT_LEADER,
+        ErrorCode.NOT_ENOUGH_REPLICAS,
+        ErrorCode.STORAGE_FULL,
+        ErrorCode.TOO_BUSY,
+    )
 )
 
 

@@ -326,7 +326,7 @@ class ReplicaLog:
         # Keep a producer snapshot from before the truncation point: it is still valid. Without it,
         # reading all earlier batches would block the event loop.
         keeps_state, producers = log.marked_offset <= end, b""
-        if not keeps_state and (log.remote or log.settings.is_tiered):
+        if not keeps_state and mark.log_start_offset > 0:
             self.rebuild_producer_state()
             producers = self.producers.encode_before(mark.log_start_offset)  # cannot be replayed
         self._write_truncation(mark, new_epochs, producers, keeps_state=keeps_state)

@@ -11,7 +11,7 @@ from streambus_broker.log.transactions import TRANSACTIONAL
 from streambus_broker.network.calls import TIME_SLICE_S, Call, DeferredResponse
 from streambus_broker.network.connection import response_frame
 from streambus_broker.network.deadlines import Deadlines
-from streambus_broker.partitions.append import append, needs_add_partition
+from streambus_broker.partitions.append import append, is_duplicate, needs_add_partition
 from streambus_broker.partitions.write_group import WriteGroup
 from streambus_broker.requests.delayed_produce import DelayedProduce, uncommitted, unflushed
 from streambus_broker.requests.fast_path import cache_produce, read_trailing_batch
@@ -40,6 +40,7 @@ if TYPE_CHECKING:
     import asyncio
     from collections.abc import Callable, Mapping
 
+    from streambus_broker.log.partition import PartitionLog
     from streambus_broker.network.connection import Connection
     from streambus_broker.partitions.interfaces import AddToTransaction
     from streambus_broker.partitions.leader import LeaderReplication
@@ -293,7 +294,11 @@ class ProduceApi:
                     raise RefusedError(ErrorCode(refused.error), refused.detail or "")
                 if log is None:
                     raise RefusedError(*node.partition_error(topic, partition))
-                if validated and validated[len(results)] is not log:
+                if (
+                    validated
+                    and validated[len(results)] is not log
+                    and not is_duplicate(log, batch)
+                ):
                     detail = "the partition was created or moved during the request; try again"
                     raise RefusedError(ErrorCode.NOT_LEADER, detail)
                 if topic == COORDINATION_TOPIC:
@@ -305,7 +310,7 @@ class ProduceApi:
                 if isinstance(error, WriteStallError) and self._waits_for_storage(pending):
                     return False
                 kafka_replica = node.find_replica(topic, partition) if validated else None
-                results.append(self._error_result(error, kafka_replica))
+                results.append(self._error_result(error, log, kafka_replica))
                 continue
             if count:  # else it was a duplicate
                 self.batches += 1
@@ -328,7 +333,9 @@ class ProduceApi:
             pending.stall_deadline_s = deadline_s
         return pending.stalled
 
-    def _error_result(self, error: Exception, kafka_replica: Replica | None) -> Result:
+    def _error_result(
+        self, error: Exception, log: PartitionLog | None, kafka_replica: Replica | None
+    ) -> Result:
         if isinstance(error, StorageError):
             code, detail = self._node.storage.record_failure("append", error)
         else:
@@ -337,6 +344,8 @@ class ProduceApi:
         if kafka_replica is not None:
             code, detail = kafka_replica.refusal.report(code, detail, self._node.steady_s())
         self.rejected[code] = self.rejected.get(code, 0) + 1
+        if log is not None and code == ErrorCode.MESSAGE_TOO_LARGE:  # see `ProducedPartition`
+            return (code, detail, -1, -1, log.stored_start_offset)
         return (code, detail, -1, -1, -1)
 
     def _resume_later(self, pending: _PendingProduce) -> None:

@@ -133,6 +133,10 @@ class StatusReporter:
             yield "disk_full", str(refusal or node.storage.error)
         elif refusal is not None:
             yield "directory_vanished", str(refusal)
+        if node.producer_limits.packed_count and (
+            full := sum(log.leads and log.producers.is_full for log in node.logs.values())
+        ):
+            yield "producer_limit", f"{full} partition(s)"
         sync_s = node.durability.recent_sync_s()
         if node.registration is not None and node.registration.slow_disk:
             yield "slow_disk", f"writes bypass it where possible; its last sync took {sync_s:.2f} s"

@@ -146,6 +146,11 @@ KINDS = {
         "{partitions} {is} under-replicated, without {brokers}",
         "Replicas catch up once their brokers work; `streambus cluster copies` shows the progress.",
     ),
+    "producer_limit": Kind(
+        "{brokers}: too many producers have written recently, so new ones wait in {detail}",
+        "Reuse producers instead of opening one for each record, or raise producers_max and"
+        " producers_per_partition_max.",
+    ),
     "certificate_expiring": Kind(
         "{brokers}: {detail}",
         "Run that command where ca.key is. Brokers renew their own certificates only while one of"

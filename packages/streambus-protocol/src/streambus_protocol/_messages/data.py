@@ -140,6 +140,9 @@ class ProducedPartition(NamedTuple):
     """The outcome for one batch: its first offset, or an error.
 
     ``append_time_ms`` is -1 unless the leader set the timestamps.
+
+    After an error, ``log_start_offset`` is -1. The exception is ``MESSAGE_TOO_LARGE`` from a leader
+    that has ruled out a duplicate, which leaders before 0.9.0 did not do.
     """
 
     error: UInt16
