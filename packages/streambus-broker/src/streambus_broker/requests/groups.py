@@ -14,12 +14,14 @@ from streambus_broker.controller.acl_checks import check_not_denied, is_allowed
 from streambus_broker.controller.acls import DENY
 from streambus_broker.coordinators.coordinator import unknown_group_error
 from streambus_broker.coordinators.group.classic import assigned_partitions, classic_members
+from streambus_broker.coordinators.group.connection_order import ConnectionOrder
 from streambus_broker.coordinators.group.membership import TOPICS_MAX
 from streambus_broker.coordinators.group.names import check_name
 from streambus_broker.coordinators.group.offsets import OffsetReset
 from streambus_broker.coordinators.unused_settings import remove_settings
 from streambus_broker.errors import RefusedError
 from streambus_broker.network.calls import TimeSlice, free_gradually
+from streambus_broker.network.connection import Connection
 from streambus_broker.network.steps import (
     Steps,
     collect_in_steps,
@@ -77,6 +79,7 @@ class GroupsApi:
         self, node: Node, coordinators: CoordinatorService, propose: Propose, jobs: Jobs
     ) -> None:
         self._jobs = jobs
+        self._order = ConnectionOrder(node.loop.time)
         self._propose = propose
         self._node = node
         self._coordinators = coordinators
@@ -139,10 +142,13 @@ class GroupsApi:
         free_gradually(found)
         return response
 
-    async def alter(self, _call: Call, request: AlterGroupRequest) -> AlterGroupResponse:
+    async def alter(self, call: Call, request: AlterGroupRequest) -> AlterGroupResponse:
         """Set a group's offsets, or delete it."""
         check_name(request.group, self._node.state.cluster.level)
         coordinator = self._coordinators.for_group(request.group)
+        # Only native clients are sure to retry.
+        if type(call.connection) is Connection and not request.validate_only:
+            self._order.check(request.group, call.connection.number)
         if request.delete:
             group = coordinator.shard.groups.get(request.group)
             was_queue = group is not None and group.is_queue

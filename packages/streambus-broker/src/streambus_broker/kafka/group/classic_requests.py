@@ -100,6 +100,10 @@ class DirectHandler(Translation):
             lambda problem: deferred.respond(response if problem is None else failed)
         )
 
+    def check_order(self, call: Any, sender: str) -> None:
+        """Raise `RefusedError` if the sender may have repeated this request elsewhere."""
+        self.groups.order.check((type(self), self.request.group_id, sender), call.connection.number)
+
     def may(self, operation: str, kind: str, name: str) -> bool:
         """Whether the caller may perform an operation on a resource."""
         return is_allowed(self.node.state, self.caller, operation, kind, name)
@@ -145,6 +149,8 @@ class JoinGroup(DirectHandler):
         """Respond when all members have joined."""
         request, groups = self.request, self.groups
         group = groups.maybe_downgrade(groups.get_group(request.group_id))
+        if request.group_instance_id and not request.member_id:  # it would fence its own retry
+            self.check_order(call, request.group_instance_id)
         self.log_reason("a member joins", request.member_id, request.reason)
         rebalance_ms = request.rebalance_timeout_ms
         if self.version < _REBALANCE_TIMEOUT_VERSION:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import re
 from functools import partial
 from typing import TYPE_CHECKING, Any
@@ -61,6 +62,8 @@ _TOPIC_ERRORS = frozenset(
 _MEMBER_EPOCH_VERSION = 9
 _CHECK_VALID_S = 0.05
 """How long a connection's commits share one check, so that pipelined commits stay fast."""
+_CLOSE_WAIT_S = 1.5
+"""How long a possibly abandoned connection gets to close; TCP retransmits after a second."""
 _OFFSET_MIN = -(2**31)
 """The lowest offset that can be committed; KafkaJS commits -2 to mean "earliest".
 
@@ -143,8 +146,9 @@ class OffsetCommit(DirectHandler):
         """Store the offsets; respond when they are committed."""
         request = self.request
         group = self.groups.get_any_group(request.group_id)
-        if call.size_bytes >= LARGE_REQUEST_BYTES or self._needs_guard(call):
-            self.pipeline.respond_async(call, self._serve_async(call, group.coordinator))
+        wait_s = self._check_sender(call, group)
+        if wait_s or call.size_bytes >= LARGE_REQUEST_BYTES or self._needs_guard(call):
+            self.pipeline.respond_async(call, self._serve_async(call, group.coordinator, wait_s))
             call.connection.hold_requests()
             return None
         codes, is_accepted = self._store(call, group)
@@ -152,6 +156,24 @@ class OffsetCommit(DirectHandler):
             return self._response(codes)
         group.coordinator.when_committed(partial(self._notify, DeferredResponse(call), codes))
         return None
+
+    def _check_sender(self, call: Any, group: KafkaGroup) -> float:
+        """Refuse a member's commit that may be late; return how long any other such commit waits.
+
+        Senders without a member id cannot be told apart, and some tools do not retry. So their
+        commit is dropped only if its connection closes. A retry begins with the same partition.
+        """
+        request = self.request
+        if request.member_id in group.classic.members or request.member_id in group.stored.members:
+            self.check_order(call, request.member_id)
+        elif request.generation_id_or_member_epoch < 0:
+            known = self.groups.coordinators.catalogue().topics
+            for topic in request.topics[:1]:
+                number = topic.partitions[0].partition_index if topic.partitions else -1
+                if 0 <= number < len(known.get(topic.name, ())):
+                    sender = group.name, topic.name, number
+                    return self.groups.order.doubt_s(sender, call.connection.number, _CLOSE_WAIT_S)
+        return 0.0
 
     def _store(self, call: Any, group: KafkaGroup) -> tuple[list[int], bool]:
         """Store a few offsets; return each partition's code, and whether the sender may commit."""
@@ -169,14 +191,16 @@ class OffsetCommit(DirectHandler):
             and self.node.steady_s() - call.connection.commit_checked_s >= _CHECK_VALID_S
         )
 
-    async def _serve_async(self, call: Any, coordinator: Coordinator) -> Any:
+    async def _serve_async(self, call: Any, coordinator: Coordinator, wait_s: float) -> Any:
         """Commit many offsets in time slices, or reset offsets while the client still waits.
 
         The connection's later requests wait until the offsets are written.
         """
         turn = TimeSlice(self.node.server, self.node.steady_s)
         try:
-            if self._needs_guard(call):
+            if wait_s:
+                await asyncio.sleep(wait_s)
+            if wait_s or self._needs_guard(call):
                 with call.connection.guard_change():
                     await start_change(self.pipeline.confirm_majority)
                 call.connection.commit_checked_s = self.node.steady_s()

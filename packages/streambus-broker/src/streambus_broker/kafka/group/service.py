@@ -14,6 +14,7 @@ from streambus_broker.config.features import Feature
 from streambus_broker.controller.commands import TakeProducerIds
 from streambus_broker.coordinators.entries import SERVER_ASSIGNED
 from streambus_broker.coordinators.group.classic import assigned_partitions
+from streambus_broker.coordinators.group.connection_order import ConnectionOrder
 from streambus_broker.coordinators.group.membership import leave
 from streambus_broker.coordinators.group.names import check_name
 from streambus_broker.coordinators.group.offsets import store_generation
@@ -128,6 +129,7 @@ class KafkaGroups:
 
     Attributes:
         coordinators: This broker's coordinators.
+        order: Detects requests from abandoned connections.
         producer_ids: Gives ids to producers.
         queues: This broker's queues.
         share_sessions: The sessions of share groups' members.
@@ -137,6 +139,7 @@ class KafkaGroups:
         self, node: Node, coordinators: CoordinatorService, queues: QueuesApi, propose: Propose
     ) -> None:
         self.queues = queues
+        self.order = ConnectionOrder(node.loop.time)
         self.share_sessions = ShareSessions()
         node.server.on_closed.append(self.share_sessions.on_connection_closed)
         self.coordinators = coordinators
