@@ -9,7 +9,8 @@ import pytest
 
 from streambus_client import AsyncConsumer, AsyncQueueConsumer, Postpone, current_attempt
 from streambus_client.errors import AcknowledgeError, InvalidArgumentError
-from tests.queues.raw import DAY_MS, RETURN, offsets, simulate, simulated
+from streambus_protocol import ErrorCode
+from tests.queues.raw import DAY_MS, RELEASE, RETURN, offsets, simulate, simulated
 
 
 @pytest.mark.parametrize("kind", [AsyncQueueConsumer, AsyncConsumer])
@@ -66,6 +67,21 @@ async def test_commit_reports_a_postponement_beyond_the_retention(world):
         with pytest.raises(AcknowledgeError, match="retention"):
             await queue.commit()
         assert await queue.poll(timeout=10) == [record]
+
+
+@pytest.mark.parametrize("kind", [RETURN, RELEASE])
+def test_a_delay_must_end_before_its_record_expires(kind):
+    async def scenario(world):
+        await world.admin.alter_topic("jobs", config={"retention_ms": 60_000, "delay_ms_max": 1000})
+        member = await world.create()
+        await world.send(1)
+        await asyncio.sleep(40)
+        jobs = await member.fetch()
+        await member.ack(jobs, kind, 25_000, expect=ErrorCode.INVALID_DELAY)
+        await member.ack(jobs, kind, 15_000)
+        assert offsets(await member.fetch(wait_ms=16_000)) == [0]
+
+    simulate(scenario, brokers=1)
 
 
 def test_postpone_can_be_pickled():

@@ -95,6 +95,7 @@ class Batch:
         "_is_indexed",
         "_may_have_delays",
         "_offsets",
+        "_retention_ms",
         "_slicer",
         "data",
         "header",
@@ -110,6 +111,7 @@ class Batch:
         self._may_have_delays: bool | None = None
         self._columns: Columns | None = None
         self._offsets: Sequence[int] = ()
+        self._retention_ms: int | None = None
         self._slicer: BatchSlicer | None = None
         self._is_decoded = self._is_indexed = False
 
@@ -136,6 +138,13 @@ class Batch:
             if len(self._offsets) > self.header.record_count and (columns := self.columns):
                 self._offsets = columns.offsets
         return self._offsets
+
+    @property
+    def retention_timestamp_ms(self) -> int:
+        """The time from which retention counts; an earlier batch with a later time defers it."""
+        if self._retention_ms is None:
+            self._retention_ms = self.reader.read_retention_timestamp_ms(self.header)
+        return self._retention_ms
 
     def index_of(self, offset: int) -> int:
         """The index of the first record at or after an offset."""
@@ -245,6 +254,13 @@ class BatchReader:
                 batch.is_aborted = is_aborted(batch.header.producer_id, batch.header.base_offset)
         first = next((each for each in found if each.header.next_offset > offset), None)
         return first if first is not None and first.header.base_offset < stop else None
+
+    def read_retention_timestamp_ms(self, header: BatchHeader) -> int:
+        """Read the log's largest timestamp up to a batch; a remote batch has only its own."""
+        stored = next(self._store.iter_batches(self._log, header.base_offset), None)
+        if stored is None or stored.base_offset != header.base_offset:
+            return header.max_timestamp_ms
+        return stored.max_timestamp_ms
 
     def _insert(self, header: BatchHeader, view: memoryview) -> Batch:
         index = bisect_left(self._ends, end := header.next_offset)

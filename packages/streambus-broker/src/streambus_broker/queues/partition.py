@@ -379,12 +379,22 @@ class SharePartition:
             detail = "an acknowledgement needs at least one offset, and a known type"
             raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
         if ack.delay_ms != -1 and (ack.type, ack.delay_ms) != (AcknowledgeType.RELEASE, ABANDONED):
-            settings, limit_ms = self._log.settings, DELAY_MS_MAX
-            if "delete" in settings.cleanup_policy and settings.retention_ms != -1:
-                limit_ms = min(limit_ms, max(0, settings.retention_ms - 1))
+            kept_ms = self._log.settings.age_ms_max - 1
+            if 0 < ack.delay_ms <= kept_ms < math.inf:
+                kept_ms -= self._age_ms(ack.start)
+            limit_ms = max(0, min(DELAY_MS_MAX, kept_ms))
             if not 0 <= ack.delay_ms <= limit_ms:
                 detail = f"the delay is {ack.delay_ms} ms; the topic's retention allows {limit_ms}"
                 raise RefusedError(ErrorCode.INVALID_DELAY, detail)
+
+    def _age_ms(self, offset: int) -> int:
+        """A record's age as retention counts it; 0 if it cannot be read now."""
+        with suppress(StorageError, RemotePendingError, RemoteReadError):
+            if (
+                batch := self._reader.batch_from(offset, min(offset + 1, self.state.cursor))
+            ) is not None:
+                return max(0, self._context.failure_time_ms() - batch.retention_timestamp_ms)
+        return 0
 
     def acknowledge(self, owner: object, ack: Acknowledgement) -> None:
         """Apply an acknowledgement in memory.
