@@ -188,9 +188,10 @@ class Uploader:
 
     async def pause(self, request: BackupPauseRequest) -> BackupPauseResponse:
         """Handle BACKUP_PAUSE: pause or resume transaction commits."""
+        pause_id = -1 - request.broker_id  # a former controller must not end its successor's pause
         if not request.duration_ms:
-            self._commit_gate.resume()
-        elif not await self._commit_gate.pause(request.duration_ms / 1000):
+            self._commit_gate.resume(pause_id)
+        elif not await self._commit_gate.pause(request.duration_ms / 1000, pause_id):
             return BackupPauseResponse(ErrorCode.TOO_BUSY, "transaction markers are in flight")
         return BackupPauseResponse(0, None)
 

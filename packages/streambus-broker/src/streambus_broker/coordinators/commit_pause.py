@@ -20,12 +20,12 @@ if TYPE_CHECKING:
     from streambus_broker.partitions.node import Node
 
 _POLL_S = 0.001
-_BACKUP_PAUSE_ID = -1
-"""The pause id that backups use. Commit pauses with different ids may overlap."""
 
 
 class CommitGate:
     """The gate that holds back transaction commits on this broker during a commit pause.
+
+    Pauses with different ids may overlap. Backups use negative ids.
 
     Args:
         node: This broker.
@@ -44,7 +44,7 @@ class CommitGate:
         while not self._allowed.is_set():
             await self._allowed.wait()
 
-    def resume(self, pause_id: int = _BACKUP_PAUSE_ID) -> bool:
+    def resume(self, pause_id: int) -> bool:
         """End a pause; return whether it was still in effect."""
         timer = self._timers.pop(pause_id, None)
         if timer is not None:
@@ -53,7 +53,7 @@ class CommitGate:
             self._allowed.set()
         return timer is not None
 
-    async def pause(self, duration_s: float, pause_id: int = _BACKUP_PAUSE_ID) -> bool:
+    async def pause(self, duration_s: float, pause_id: int) -> bool:
         """Pause new transaction commits, and wait for earlier commits to complete.
 
         Return whether the earlier commits completed within half of ``duration_s``.

@@ -137,6 +137,9 @@ class LinkService:
             return await self._source_handlers.checkpoints.step(request)
         if isinstance(request, LinkProgressRequest):
             return self._progress(request.link)
+        if request.broker_id != self._local.quorum.controller:
+            detail = f"broker {request.broker_id} is not the controller, so its offsets may be old"
+            raise RefusedError(ErrorCode.NOT_CONTROLLER, detail)
         for number in request.coordinators:
             own = [each for each in request.offsets if coordination_partition(each.group) == number]
             if own or request.rewound:

@@ -34,7 +34,9 @@ from streambus_broker.network.calls import (
     encode_incrementally,
 )
 from streambus_broker.network.connection import ApiStats, Route
+from streambus_broker.network.peer_order import PeerOrder
 from streambus_broker.network.starting import refusal_to_send
+from streambus_broker.requests.authorizer import Callers
 from streambus_broker.requests.meters import BYTES_IN, CHANGES, MUTATING_APIS, MUTATIONS
 from streambus_protocol import (
     ACKS_NONE,
@@ -56,7 +58,6 @@ if TYPE_CHECKING:
     from streambus_broker.network.server import DataServer
     from streambus_broker.requests.authorizer import (
         Authorizer,
-        Callers,
         IsVisible,
         Operation,
         Resource,
@@ -159,6 +160,7 @@ class Pipeline:
         self._state = state
         self._authorizer: Authorizer | None = None
         self._tasks: dict[asyncio.Task[None], Connection] = {}
+        self._peer_order = PeerOrder()
         self._by_api = {row.api: self._guard(row) for row in self.rows}
         for row in self.rows:
             stats = self.stats[row.api.name.lower()] = ApiStats()
@@ -200,11 +202,17 @@ class Pipeline:
     # --- the stages ----------------------------------------------------------------------------
 
     def _guard(self, row: ApiHandler) -> ApiHandler:
-        """Make a coordinator's change start only while its client waits: see `PendingChange`."""
+        """Keep a handler from serving abandoned requests: see `PendingChange` and `PeerOrder`."""
 
         def handle(call: Call, message: Any) -> Any:
             return self._run_if_awaited(partial(row.handle, call, message))
 
+        def handle_in_order(call: Call, message: Any) -> Any:
+            is_current = self._peer_order.admit(call.connection, message)
+            return row.handle(call, message) if is_current else None
+
+        if row.callers is Callers.BROKER:
+            return row._replace(handle=handle_in_order)
         return row._replace(handle=handle) if row.api in _COORDINATOR_CHANGES else row
 
     async def _run_if_awaited(self, work: Callable[[], Awaitable[Any]]) -> Any:

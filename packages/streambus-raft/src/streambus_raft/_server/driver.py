@@ -360,6 +360,7 @@ class Driver:
         self._fail_waiters(str(full), lambda: StorageFullError(full.problem))
 
     def _handle_message(self, message: PeerMessage) -> None:
+        self._relay.record_contact(message.sender)
         try:
             if isinstance(message, Forward):
                 self._relay.handle_forward(message)

@@ -3,6 +3,10 @@
 The leader responds to a forwarded group (batch of proposals) only to reject it. After a leader
 change, this node resends groups of session requests to the new leader, since sessions deduplicate
 them. Other groups wait until they are applied or time out.
+
+An outage can delay a forwarded group until its caller has retried elsewhere and made later changes.
+So after a node has been silent, the leader refuses its groups until it has acknowledged the entries
+committed meanwhile. The node resends only the groups that have not timed out.
 """
 
 from __future__ import annotations
@@ -72,6 +76,9 @@ class ProposalRouter:
         """Proposal batches that are held until a leader is known."""
         self._seen: dict[int, dict[int, None]] = {}
         """Per sender, the ids of the forwarded batches that this leader appended in this term."""
+        self._heard_tick: dict[int, int] = {}
+        self._required_index: dict[int, int] = {}
+        """Per sender, the commit index at the end of its last silence, until it has that entry."""
 
     @property
     def has_retries(self) -> bool:
@@ -175,6 +182,24 @@ class ProposalRouter:
 
     # --- proposals forwarded by other nodes ---
 
+    def record_contact(self, sender: NodeId) -> None:
+        """Record that a node's message has arrived, before it is handled."""
+        if self._tick - self._heard_tick.get(sender, 0) > self._timeout_ticks // 2:
+            self._required_index[sender] = self._core.status().commit
+        self._heard_tick[sender] = self._tick
+
+    def _may_be_late(self, sender: NodeId) -> bool:
+        """Whether a node may have sent its current message before or during its last silence."""
+        if sender not in self._required_index:
+            return False
+        member = self._core.status().members.get(sender)
+        if member is None:
+            return False
+        if member.match < self._required_index[sender]:
+            return True
+        del self._required_index[sender]
+        return False
+
     def handle_forward(self, message: Forward) -> None:
         """Append another node's proposals, or refuse them.
 
@@ -184,6 +209,10 @@ class ProposalRouter:
         ticket = decode_envelope(message.data).ticket
         seen = self._seen.setdefault(message.sender, {})
         if ticket in seen:
+            return
+        if self._may_be_late(message.sender):  # NOT_LEADER is the reason that senders retry
+            reply = ForwardRefused(self._node_id, message.sender, ticket, NOT_LEADER, self._node_id)
+            self._transport.send(message.sender, [reply])
             return
         try:
             self._core.propose(message.data)

@@ -1,0 +1,93 @@
+"""A request between brokers changes nothing if it arrives after its sender has given up."""
+
+import asyncio
+
+import pytest
+
+from streambus_broker.controller.commands import DeleteTopic
+from streambus_broker.errors import UncertainError
+from streambus_broker.testing import SimulatedCluster
+from streambus_client import AsyncAdmin, AsyncProducer
+from streambus_protocol import ApiKey, BackupPauseRequest, BackupPauseResponse
+from tests.cluster.hosts import PORT
+from tests.support.late import carries
+
+
+@pytest.mark.parametrize("fault", ["stalled connection", "partition"])
+def test_late_deletion_spares_the_recreated_topic(fault):
+    cluster = SimulatedCluster(1, broker_timeout_ms=20_000)
+
+    async def program():
+        sender, _, controller = sorted(
+            cluster.machines.values(), key=lambda each: each.broker.quorum.is_controller
+        )
+
+        async def delete():
+            with pytest.raises(UncertainError):
+                await sender.broker.quorum.propose(DeleteTopic("t"))
+
+        async with AsyncAdmin(f"{controller.name}:{PORT}", random=cluster.random) as admin:
+            await admin.create_topic("t", partitions=1)
+            network = cluster.simulation.network
+            delay = network.delay_next(
+                carries(ApiKey.RAFT_MESSAGES, source=sender.name, target=controller.name)
+            )
+            if fault == "partition":  # no newer connection supersedes the stalled one
+                network.block(controller.name, sender.name)
+            await sender.process.start(delete)
+            await admin.delete_topic("t")
+            await admin.create_topic("t", partitions=1)
+            await asyncio.sleep(1)
+            assert delay.caught
+            delay.release()
+            await asyncio.sleep(1)
+            cluster.heal()
+            await asyncio.sleep(3)
+            assert "t" in controller.broker.node.state.topics
+            await sender.process.start(sender.broker.quorum.propose, DeleteTopic("t"))
+            assert "t" not in controller.broker.node.state.topics
+
+    cluster.run(program, limit_s=120)
+
+
+def test_late_fetch_leaves_the_followers_new_session_alone():
+    cluster = SimulatedCluster(1)
+
+    async def program():
+        async with (
+            AsyncAdmin(cluster.address, random=cluster.random) as admin,
+            AsyncProducer(cluster.address, random=cluster.random) as producer,
+        ):
+            await admin.create_topic("t", partitions=1)
+            await producer.send("t", b"first")
+            leader = cluster.machines[(await admin.describe_topic("t")).partitions[0].leader]
+            delay = cluster.simulation.network.delay_next(
+                carries(ApiKey.REPLICA_FETCH, target=leader.name)
+            )
+            await asyncio.sleep(1)
+            delay.transport.fail(ConnectionResetError())
+            await producer.send("t", b"second")
+            sessions = leader.broker.node.fetch_sessions._sessions
+            before = dict(sessions)
+            delay.release()
+            await asyncio.sleep(0.5)
+            assert len(before) == 2
+            assert sessions == before
+
+    cluster.run(program, limit_s=120)
+
+
+def test_former_controller_does_not_end_its_successors_commit_pause():
+    cluster = SimulatedCluster(1)
+
+    async def program():
+        for sender, duration_ms in ((1, 2000), (2, 0)):
+            machine, request = cluster.machines[sender], BackupPauseRequest(sender, duration_ms)
+            await machine.process.start(
+                machine.broker.quorum.transport.request, 3, request, BackupPauseResponse, 1
+            )
+        began_s = cluster.now_s
+        await cluster.machines[3].broker.coordinators.commit_gate.wait_open()
+        assert cluster.now_s - began_s > 1.5
+
+    cluster.run(program, limit_s=60)
