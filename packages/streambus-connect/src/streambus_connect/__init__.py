@@ -18,6 +18,7 @@ from streambus_connect._plugin import (
     Snapshot,
     Source,
     SourceRecord,
+    TableState,
 )
 from streambus_connect._version import __version__
 
@@ -35,5 +36,6 @@ __all__ = [
     "Snapshot",
     "Source",
     "SourceRecord",
+    "TableState",
     "__version__",
 ]

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from streambus_client import Admin, Record, RecordColumns
 
 _log = logging.getLogger("streambus_connect")
-_WARNINGS_MAX = 20
+_WARNINGS_MAX, _TABLES_MAX = 20, 100
 
 Json: TypeAlias = Any
 """A value that JSON can represent."""
@@ -129,6 +129,31 @@ class Snapshot:
     tables_left: int
 
 
+@dataclass(frozen=True, slots=True)
+class TableState:
+    """Why a table's copy differs from its source, even without lag.
+
+    Attributes:
+        table: The table's name.
+        phase: ``paused`` is not copied yet, ``stale`` has missed changes, and ``withheld`` omits
+            data that may be excluded.
+        reason: A stable code for the cause.
+        problem: A description of the cause.
+        remedy: What ends this state.
+        is_error: Whether it makes the task unhealthy; otherwise it may be intended.
+    """
+
+    table: str
+    phase: Literal["paused", "stale", "withheld"]
+    reason: str
+    problem: str
+    remedy: str
+    is_error: bool = True
+
+    def __str__(self) -> str:
+        return f"{self.problem}; remedy: {self.remedy}"
+
+
 @dataclass(slots=True)
 class Context:
     """What a plugin knows about its connector, and what it reports to ``status``.
@@ -142,6 +167,7 @@ class Context:
         warnings: The latest distinct warnings.
         last_records: Reads the last record of each partition of a topic, to verify a position
             that another program has left.
+        tables: The tables that differ from their source now, errors first.
     """
 
     name: str
@@ -151,6 +177,13 @@ class Context:
     snapshot: Snapshot | None = None
     warnings: list[str] = field(default_factory=list)
     last_records: Callable[[str], list[Record]] = lambda _: []
+    tables: tuple[TableState, ...] = ()
+
+    def set_tables(self, states: Iterable[TableState]) -> None:
+        """Replace ``tables``, and warn about the first ones."""
+        self.tables = tuple(sorted(states, key=lambda each: not each.is_error))[:_TABLES_MAX]
+        for each in self.tables[: _WARNINGS_MAX // 4]:
+            self.warn(str(each))
 
     def warn(self, message: str) -> None:
         """Log a warning once, and show it in ``status``."""

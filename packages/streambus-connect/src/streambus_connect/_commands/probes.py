@@ -27,7 +27,7 @@ def _respond(path: str, statuses: list[Status]) -> tuple[int, str, str]:
         return 200, "text/plain; version=0.0.4", render_metrics(statuses)
     if path not in ("/health", "/health/ready", "/health/live"):
         return 404, "text/plain", "use /health/live, /health/ready or /metrics\n"
-    ok = bool(statuses) and all(each.is_healthy for each in statuses)
+    ok = bool(statuses) and all(x.is_healthy if path == "/health" else x.is_ready for x in statuses)
     tasks = [{"name": each.name, "task": each.task, "state": each.state} for each in statuses]
     code = 200 if ok or path == "/health/live" else 503
     return code, "application/json", json.dumps({"ok": ok, "tasks": tasks}) + "\n"

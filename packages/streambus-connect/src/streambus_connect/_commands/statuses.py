@@ -96,7 +96,9 @@ def show_statuses(session: Session, output: Output) -> None:
     for each in statuses:
         if each.snapshot:
             notes.append(f"{each.name}: {describe_snapshot(each.snapshot)}")
-        notes += [f"{each.name}: warning: {text}" for text in each.warnings]
+        notes += [f"{each.name}: {state.phase}: {state}" for state in each.tables]
+        shown = set(map(str, each.tables))
+        notes += [f"{each.name}: warning: {text}" for text in each.warnings if text not in shown]
         if each.error:
             age_s = max(int(time.time()) - (each.error_ms or each.time_ms) // 1000, 0)
             notes.append(f"{each.name}: last error, {age_s:,} s ago: {each.error}")

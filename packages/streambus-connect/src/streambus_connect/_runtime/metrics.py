@@ -10,7 +10,7 @@ if TYPE_CHECKING:
     from streambus_connect._runtime.status import Status
 
 _METRICS = {
-    "healthy": ("is_healthy", "1 if the task is running or on standby."),
+    "healthy": ("is_healthy", "1 if the task is running or on standby, and no table has an error."),
     "records_total": ("records", "Records committed."),
     "dead_letters_total": ("dead_letters", "Dead letters written."),
     "restarts_total": ("restarts", "Restarts of the task's process after a crash or stall."),

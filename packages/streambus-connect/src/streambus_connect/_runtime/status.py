@@ -7,7 +7,7 @@ from typing import Literal
 import msgspec
 
 from streambus_connect._config.options import INTERNAL_PREFIX
-from streambus_connect._plugin import Snapshot  # noqa: TC001 - msgspec resolves annotations
+from streambus_connect._plugin import Snapshot, TableState  # noqa: TC001 - msgspec resolves them
 
 STATUS_TOPIC = f"{INTERNAL_PREFIX}status"
 STATUS_INTERVAL_S = 10
@@ -39,6 +39,7 @@ class Status(msgspec.Struct, kw_only=True):
         lag: The records that a sink's whole group has not written yet.
         retained_bytes: The log that the external system keeps for a source.
         snapshot: The progress of a source's snapshot.
+        tables: The tables that differ from their source, each with a reason and a remedy.
         warnings: The plugin's latest warnings.
         error: The last error, which remains after recovery.
         error_ms: When the last error occurred.
@@ -59,12 +60,18 @@ class Status(msgspec.Struct, kw_only=True):
     lag: int | None = None
     retained_bytes: int | None = None
     snapshot: Snapshot | None = None
+    tables: tuple[TableState, ...] = ()
     warnings: tuple[str, ...] = ()
     error: str | None = None
     error_ms: int | None = None
 
     @property
     def is_healthy(self) -> bool:
+        """Whether the task is ready, and no table needs an operator."""
+        return self.is_ready and not any(each.is_error for each in self.tables)
+
+    @property
+    def is_ready(self) -> bool:
         """Whether the task works, or is ready to take over."""
         return self.state in ("running", "standby")
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 import io
 import logging
 import math
@@ -127,6 +128,10 @@ class Task:
         """A copy of the current status. Safe from any thread."""
         status = replace(self.status, time_ms=time.time_ns() // 10**6)
         status.snapshot = self.context.snapshot
+        status.tables = tuple(
+            dataclasses.replace(x, problem=self.display(x.problem), remedy=self.display(x.remedy))
+            for x in (() if status.state == "standby" else self.context.tables)
+        )
         status.warnings = tuple(map(self.display, (*status.warnings, *self.context.warnings)))
         status.error = status.error and self.display(status.error)
         is_blocked = time.monotonic() > self.active_at + self.stalled_after_s
