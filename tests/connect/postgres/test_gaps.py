@@ -56,7 +56,7 @@ def test_foreign_positions_are_refused(shop):
     shop.open().drain()
     shop.position["system"] = "1"
     assert_gap(shop, "system identifier")
-    for position in (shop.position | {"version": 2}, 7, {"debezium": {"snapshot": "INITIAL"}}):
+    for position in (shop.position | {"version": 3}, 7, {"debezium": {"snapshot": "INITIAL"}}):
         shop.position = position
         with pytest.raises(FatalError, match="initial_position"):
             shop.open()

@@ -8,9 +8,11 @@ from typing import TYPE_CHECKING, NamedTuple
 from msgspec import Struct
 
 from streambus_connect._postgres.pgoutput import Column, Relation
+from streambus_connect._postgres.shapes import Layout
+from streambus_connect.errors import OutageError
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Iterable, Sequence
 
     from streambus_connect._postgres.connection import Connection
 
@@ -23,7 +25,7 @@ _TYPE = """
 """
 _ATTRIBUTES = """
     SELECT attname AS name, atttypid AS type_oid, atttypmod AS modifier, attcollation AS collation,
-        attgenerated AS generated, pg_get_expr(adbin, 0) AS default,
+        attnum AS number, attgenerated AS generated, pg_get_expr(adbin, 0) AS default,
         coalesce(has_column_privilege(attrelid, attnum, 'SELECT'), false) AS is_readable
     FROM pg_attribute
     LEFT JOIN pg_attrdef ON (adrelid, adnum) = (attrelid, attnum) AND attgenerated = ''
@@ -37,6 +39,28 @@ _UNIQUE_INDEXES = """
         AND indpred IS NULL AND indexprs IS NULL
     GROUP BY indexrelid, indisprimary, indisreplident HAVING bool_and(attnotnull)
     ORDER BY indisprimary DESC, indisreplident DESC, indexrelid::regclass::text
+"""
+_LAYOUTS = """
+    SELECT oid, relfilenode AS file, ARRAY(SELECT to_json(i) FROM (INDEXES) i) AS indexes,
+        ARRAY(SELECT json_build_array(attnum, attname, atttypid, xmin, atthasmissing, attgenerated)
+            FROM pg_attribute WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped
+            ORDER BY attnum) AS fields
+    FROM pg_class c WHERE oid = ANY ({}::oid[])
+""".replace("INDEXES", _UNIQUE_INDEXES.format("c.oid"))
+_LABELS = """
+    WITH RECURSIVE holders(oid, enum) AS (
+        SELECT enumtypid, enumtypid FROM pg_enum
+        UNION SELECT coalesce(c.reltype, objid), enum FROM holders h
+        JOIN pg_depend ON (refclassid, refobjid) = ('pg_type'::regclass, h.oid)
+        LEFT JOIN pg_class c ON (classid, objid, relkind) = ('pg_class'::regclass, c.oid, 'c')
+        WHERE classid = 'pg_type'::regclass OR c.oid IS NOT NULL)
+    SELECT h.oid, json_agg(json_build_array(e.oid, enumlabel)) AS labels
+    FROM holders h JOIN pg_enum e ON enumtypid = enum GROUP BY 1
+"""
+_OLDER_ROWS = """
+    SET LOCAL lock_timeout = '1s';
+    SELECT bool_or(age(xmin) NOT BETWEEN 0 AND age('{}'::xid))
+    FROM (SELECT xmin FROM {} LIMIT 100) t
 """
 
 
@@ -63,6 +87,7 @@ class Type(Struct):
 class Attribute(Column):
     """A column with what only the catalog knows. ``generated`` is empty, ``s`` or ``v``."""
 
+    number: int
     collation: int
     generated: str
     default: str | None
@@ -72,6 +97,15 @@ class Attribute(Column):
 class _Index(Struct):
     columns: list[str]
     is_identity: bool
+
+
+class _Layout(Layout):
+    indexes: tuple[_Index, ...] = ()
+
+
+class _Labels(Struct):
+    oid: int
+    labels: list[tuple[int, str]]
 
 
 class Definition(NamedTuple):
@@ -95,15 +129,39 @@ class Definition(NamedTuple):
         return key if key and is_valid else relation.identity
 
 
-def read_definition(connection: Connection, oid: int) -> Definition:
+def _best_key(indexes: Sequence[_Index]) -> list[str]:
     """The key is the best unique index, primary first, whose columns a delete contains.
 
     A deferrable index is no key: rows that briefly share it would overwrite each other in a sink.
     """
-    indexes = connection.select(_Index, _UNIQUE_INDEXES, oid)
     identity = {name for each in indexes if each.is_identity for name in each.columns}
     keys = (each.columns for each in indexes if not identity or identity >= set(each.columns))
-    return Definition(connection.select(Attribute, _ATTRIBUTES, oid), next(keys, []))
+    return next(keys, [])
+
+
+def read_definition(connection: Connection, oid: int) -> Definition:
+    """What the encoding of a table's rows needs."""
+    key = _best_key(connection.select(_Index, _UNIQUE_INDEXES, oid))
+    return Definition(connection.select(Attribute, _ATTRIBUTES, oid), key)
+
+
+def read_layouts(connection: Connection, oids: list[int]) -> dict[int, Layout]:
+    """The layouts of those tables that still exist, as of one moment."""
+    found = connection.select(_Layout, _LAYOUTS, oids) if oids else []
+    return {x.oid: Layout(x.oid, x.file, x.fields, _best_key(x.indexes)) for x in found}
+
+
+def read_labels(connection: Connection) -> dict[int, dict[int, str]]:
+    """The labels of each enum, and of each array, domain or composite type that contains one."""
+    return {each.oid: dict(each.labels) for each in connection.select(_Labels, _LABELS)}
+
+
+def has_older_rows(connection: Connection, table: str, xid: int) -> bool:
+    """Whether a table surely has rows from before a transaction, so was not truncated since."""
+    try:
+        return connection.execute(_OLDER_ROWS.format(xid, table)) == ["t"]
+    except OutageError:  # a partition may be locked, and has privileges of its own
+        return False
 
 
 def read_types(connection: Connection, columns: Iterable[Column]) -> dict[str, Type]:

@@ -1,6 +1,7 @@
 """A libpq connection on which every wait is bounded, and every failure is an outage.
 
-It uses only the simple query protocol, which replication connections require.
+It uses only the simple query protocol, which replication connections require. An ordinary
+connection keeps no settings between statements: a pooler may share its session with an application.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import msgspec
 import psycopg
 from psycopg.conninfo import conninfo_to_dict
-from psycopg.pq import ExecStatus
+from psycopg.pq import DiagnosticField, ExecStatus
 from psycopg.sql import quote
 
 from streambus_connect.errors import OutageError
@@ -32,19 +33,33 @@ _DEFAULTS = {
     "keepalives_interval": 5,
     "tcp_user_timeout": 30_000,
 }
+_SETTINGS = {
+    "search_path": "pg_catalog",
+    "timezone": "UTC",
+    "datestyle": "ISO, YMD",
+    "intervalstyle": "iso_8601",
+    "extra_float_digits": "3",
+    "bytea_output": "hex",
+    "lc_monetary": "C",
+    "standard_conforming_strings": "on",
+    "array_nulls": "on",
+    "row_security": "off",
+    "jit": "off",
+    "wal_sender_timeout": "10s",
+    "lock_timeout": "20s",
+    "statement_timeout": "0",
+    "idle_in_transaction_session_timeout": "0",
+}
 _SESSION = """
-    SET search_path = pg_catalog; SET timezone = 'UTC'; SET datestyle = 'ISO, YMD';
-    SET intervalstyle = iso_8601; SET extra_float_digits = 3; SET bytea_output = hex;
-    SET lc_monetary = 'C'; SET standard_conforming_strings = on; SET row_security = off;
-    SET jit = off; SET wal_sender_timeout = '10s'; SET lock_timeout = '20s';
-    SET default_transaction_isolation = 'read committed'; SET array_nulls = on;
-    SELECT set_config('client_encoding', 'SQL_ASCII', false) -- or one invalid byte ends the stream
-    WHERE getdatabaseencoding() = 'SQL_ASCII';
-    SELECT set_config(name, '0', false) FROM pg_settings
-    WHERE name ~ '^(statement|transaction|idle_.*session)_timeout$'
+    SELECT pg_catalog.scale(0::pg_catalog.money::numeric), pg_catalog.getdatabaseencoding(),
+        pg_catalog.pg_backend_pid()
 """
 _GATHER_S = 0.002
 """The pause before a wait for COPY data. It avoids waking up for each message."""
+
+
+class UndefinedObjectError(OutageError):
+    """The server lacks an object, such as the publication at the time of a change."""
 
 
 def identifier(*parts: str) -> str:
@@ -65,6 +80,7 @@ class Connection:
 
     Attributes:
         version: The server's major version.
+        minor_version: The server's minor version.
         money_scale: The decimal places of the database's currency. This session prints two.
         silence_s_max: How long to wait for a server that sends nothing.
     """
@@ -78,16 +94,33 @@ class Connection:
             self._connection = psycopg.connect(autocommit=True, **options)
         self._libpq = self._connection.pgconn
         self._lock = threading.Lock()  # excludes `probe` from `execute` and `close`
-        self.version = self._libpq.server_version // 10_000
+        self.version, self.minor_version = divmod(self._libpq.server_version, 10_000)
         self.database = self._libpq.db.decode()
         self.silence_s_max, self._silence_s = 30.0, 0.0
+        self._prefix, self._has_copy_ended = "", False
         try:
-            [scale] = self.execute("SELECT pg_catalog.scale(0::pg_catalog.money::numeric)")
-            self.money_scale = int(scale)
-            self.execute(_SESSION)
+            self._configure(replication=replication)
         except BaseException:
             self.close()
             raise
+
+    def _configure(self, *, replication: bool) -> None:
+        if replication:  # fails if a pooler has passed on an ordinary session instead
+            self.execute("IDENTIFY_SYSTEM")
+        scale, encoding, pid = self.execute(_SESSION)
+        self.money_scale, values = int(scale), dict(_SETTINGS)
+        if encoding == "SQL_ASCII":  # or one invalid byte ends the stream
+            values["client_encoding"] = encoding
+        if self.version >= 17:
+            values["transaction_timeout"] = "0"
+        if self.version >= 14 and (replication or int(pid) == self._libpq.backend_pid):
+            self.execute("SET idle_session_timeout = 0")  # a pooler reports another process ID
+        scope = "SESSION" if replication else "LOCAL"
+        statements = "".join(f"SET {scope} {name} = '{each}';" for name, each in values.items())
+        if replication:
+            self.execute(f"{statements} SET default_transaction_isolation = 'read committed'")
+        else:
+            self._prefix = f"SET TRANSACTION ISOLATION LEVEL READ COMMITTED;{statements}\n"
 
     def close(self) -> None:
         """End the session, and with it any temporary slot."""
@@ -115,7 +148,7 @@ class Connection:
     def send(self, statement: str) -> None:
         """Start a statement."""
         with _outages():
-            self._libpq.send_query(statement.encode(errors="surrogateescape"))
+            self._libpq.send_query((self._prefix + statement).encode(errors="surrogateescape"))
 
     def is_ready(self, wait_s: float) -> bool:
         """Wait for a result of the started statement."""
@@ -126,7 +159,7 @@ class Connection:
 
     def result(self) -> list[str]:
         """Wait until the statement ends or its COPY begins, and return its first row."""
-        row, error = [], ""
+        row, error, state = [], "", None
         while True:
             while not self.is_ready(0.1):
                 pass
@@ -134,11 +167,13 @@ class Connection:
             if result is None or result.status in (ExecStatus.COPY_OUT, ExecStatus.COPY_BOTH):
                 break
             error = error or result.error_message.decode(errors="replace")
+            state = state or result.error_field(DiagnosticField.SQLSTATE)
             if result.ntuples:
                 values = (result.get_value(0, n) or b"" for n in range(result.nfields))
                 row = [each.decode(errors="replace") for each in values]
         if error:
-            raise OutageError(f"PostgreSQL: {' '.join(error.split())}")
+            kind = UndefinedObjectError if state == b"42704" else OutageError
+            raise kind(f"PostgreSQL: {' '.join(error.split())}")
         return row
 
     def execute(self, statement: str) -> list[str]:
@@ -146,6 +181,10 @@ class Connection:
         with self._lock:
             self.send(statement)
             return self.result()
+
+    def end_lsn(self) -> int:
+        """The end of the WAL that a stream can read now."""
+        return int(self.execute("SELECT pg_current_wal_flush_lsn() - '0/0'")[0])
 
     def select(self, kind: type[T], query: str, *values: object) -> list[T]:
         """Return a query's rows as structs. The values replace its ``{}`` as literals."""
@@ -158,6 +197,10 @@ class Connection:
         messages: list[bytes] = []
         get = self._libpq.get_copy_data
         with _outages():
+            if self._has_copy_ended:  # an error is raised only after the messages before it
+                self._has_copy_ended = False
+                self.result()
+                return [], True
             size, data = get(1)
             if size == 0:  # read only into an empty buffer, which therefore stays small
                 self._libpq.consume_input()
@@ -166,13 +209,13 @@ class Connection:
                 messages.append(data.tobytes())
                 size, data = get(1)
             if size < 0:
-                self.result()
+                self._has_copy_ended = True
             elif messages:
                 self._silence_s = 0
             else:
                 time.sleep(_GATHER_S)
                 self._await_input(wait_s)
-        return messages, size < 0
+        return messages, False
 
     def reply(self, message: bytes) -> None:
         """Send a message in a replication stream."""

@@ -3,18 +3,43 @@
 from __future__ import annotations
 
 import shlex
-from typing import TYPE_CHECKING, Literal, NamedTuple
+from typing import TYPE_CHECKING, Literal, NamedTuple, get_args
 
 import msgspec
 from msgspec import Struct, field
 
+from streambus_connect._postgres.exclusions import Lineage
 from streambus_connect._postgres.pgoutput import Begin, Change, format_lsn, parse_lsn
+from streambus_connect._postgres.shapes import Shape  # noqa: TC001 - msgspec resolves annotations
 from streambus_connect.errors import FatalError, GapError
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from streambus_connect._plugin import Json
+    from streambus_connect._postgres.settings import PostgresSettings
+
+Missed = Literal[
+    "events", "key", "truncate", "partition", "repeat", "alter", "attach", "rename", "detach"
+]
+"""The events that make a table stale, the most serious first."""
+
+
+class StartError(FatalError):
+    """The source cannot start at its position.
+
+    Attributes:
+        problem: Why it cannot.
+        remedy: What an operator should do.
+    """
+
+    def __init__(self, problem: str, remedy: str) -> None:
+        super().__init__(f"{problem}; {remedy}")
+        self.problem, self.remedy = problem, remedy
+
+
+class StartGapError(StartError, GapError):
+    """Changes after the position may be gone."""
 
 
 class Cursor(Struct):
@@ -35,13 +60,19 @@ class Member(Struct, omit_defaults=True):
         omitted: The operations that the publication omits.
         attached: The IDs of the transactions that attached existing tables as its partitions.
         missed: An event since its snapshot that has no records.
+        shape: Its shape at the last look at the catalog.
     """
 
     oid: int
     entry: int | None
     omitted: tuple[str, ...] = ()
     attached: tuple[int, ...] = ()
-    missed: Literal["truncate", "attach", "rename"] | None = None
+    missed: Missed | None = None
+    shape: Shape | None = None
+
+    def miss(self, event: Missed) -> None:
+        """Record an event, unless a more serious one is recorded."""
+        self.missed = min(event, self.missed or event, key=get_args(Missed).index)
 
     def continues(self, earlier: Member) -> bool:
         """Whether this is the same table, published without interruption."""
@@ -62,9 +93,14 @@ class Position(Struct, kw_only=True):
         tables: The tables by name, including dropped ones.
         pending: The tables that await a snapshot.
         cursor: The progress of an unfinished table.
+        suspended: The cursor of a table whose copy waits for that of an outbox.
+        lineage: Where the excluded data is.
+        outbox: The setting at the last look at the catalog. A further match is a new table.
+        horizon: The oldest open transaction at the last look at the catalog.
+        restarts: Ordered pairs of LSNs. At the first, the stream is opened again at the second.
     """
 
-    version: Literal[1] = 1
+    version: Literal[1, 2] = 2
     system: str
     timeline: int
     publication: int
@@ -74,6 +110,25 @@ class Position(Struct, kw_only=True):
     tables: dict[str, Member] = field(default_factory=dict)
     pending: list[str] = field(default_factory=list)
     cursor: Cursor | None = None
+    suspended: Cursor | None = None
+    lineage: Lineage = field(default_factory=Lineage)
+    outbox: str | None = None
+    horizon: int = 0
+    restarts: list[tuple[int, int]] = field(default_factory=list)
+
+    def upgrade(self, settings: PostgresSettings) -> None:
+        """Migrate from version 1. The next look at the catalog adds the shapes and the lineage."""
+        if self.version == 1 and any(map(settings.is_outbox, self.tables)):
+            self.outbox = settings.outbox
+        self.version = 2
+
+    def pass_restarts(self) -> bool:
+        """Apply the restarts that are due, and return whether there were any."""
+        count = len(self.restarts)
+        while self.restarts and self.lsn >= self.restarts[0][0]:
+            if (lsn := self.restarts.pop(0)[1]) > self.lsn:
+                self.start_at(lsn)
+        return len(self.restarts) < count
 
     def start_at(self, lsn: int) -> None:
         """Skip the transactions that committed before an LSN."""
@@ -113,13 +168,15 @@ def parse_position(stored: Json) -> Position | DebeziumOffset | None:
             return None if stored is None else msgspec.convert(stored, Position)
         offset = msgspec.convert(stored["debezium"], DebeziumOffset, strict=False)
     except msgspec.ValidationError as error:
-        raise FatalError(
-            f"the position is invalid ({error}); correct initial_position, or upgrade"
-            " streambus-connect if a newer release stored it"
-        ) from error
+        remedy = (
+            "correct initial_position, or upgrade streambus-connect if a newer release stored it"
+        )
+        raise StartError(f"the position is invalid ({error})", remedy) from error
     is_finished = offset.snapshot_completed or offset.last_snapshot_record
     if offset.snapshot not in (False, "false") and not is_finished:
-        raise FatalError("Debezium's snapshot is unfinished; finish it, or remove initial_position")
+        raise StartError(
+            "Debezium's snapshot is unfinished", "finish it, or remove initial_position"
+        )
     return offset
 
 
@@ -154,4 +211,8 @@ def snapshot_remedy(connector: str, tables: Iterable[str]) -> str:
 
 def gap_error(problem: str, connector: str, tables: Iterable[str] = ()) -> GapError:
     """An error that names the reset which accepts the gap."""
-    return GapError(f"{problem}, so changes may be missing; {snapshot_remedy(connector, tables)}")
+    remedy = (
+        f"{snapshot_remedy(connector, tables)}. A copy removes no rows, so first empty the copied"
+        " tables in sinks that must equal the source"
+    )
+    return StartGapError(f"{problem}, so changes may be missing", remedy)

@@ -8,6 +8,9 @@ While tables await a snapshot, each round has three steps:
 3. Copy rows while the stream pauses.
 
 A copied row is thus neither older than a change before it, nor newer than a change after it.
+
+A new outbox reverses steps 2 and 3, because its rows are older than the events in the stream. The
+stream stops at its first event, and looks ahead to find the rows that the copy must omit.
 """
 
 from __future__ import annotations
@@ -19,6 +22,7 @@ from typing import TYPE_CHECKING
 
 from streambus_connect._plugin import Context, Limits, Snapshot, SourceRecord
 from streambus_connect._postgres.catalog import read_definition, read_types
+from streambus_connect._postgres.members import Members
 from streambus_connect._postgres.pgoutput import (
     Begin,
     Change,
@@ -32,24 +36,30 @@ from streambus_connect._postgres.records import (
     Batch,
     OutboxFormat,
     TableFormat,
+    outbox_columns,
     transaction_members,
 )
-from streambus_connect._postgres.slot import await_writers
+from streambus_connect._postgres.shapes import Field
+from streambus_connect._postgres.slot import Slot, await_writers
 from streambus_connect._postgres.snapshot import Round
 from streambus_connect._rows.offsets import OFFSETS_COLUMNS
 
 if TYPE_CHECKING:
     from collections.abc import Generator, Iterator
 
+    from streambus_connect._postgres.catalog import Definition
     from streambus_connect._postgres.connection import Connection
     from streambus_connect._postgres.position import Position
     from streambus_connect._postgres.publication import Publication
     from streambus_connect._postgres.settings import PostgresSettings
-    from streambus_connect._postgres.stream import Stream
     from streambus_connect._postgres.tables import Table
 
 RECONCILE_S = 5.0
 """How often the catalog is read for tables that were added or have left the publication."""
+_AFTER_DDL_S = 0.5
+FIXED_MINOR_VERSIONS = {14: 18, 15: 13, 16: 9, 17: 5}
+"""Before these, a transaction that is open while its table is published can hide all further
+changes of that table from the stream. A stream that starts after the transaction has them."""
 
 
 class Reader:
@@ -61,21 +71,44 @@ class Reader:
         context: Context,
         connection: Connection,
         publication: Publication,
-        stream: Stream,
+        slot: Slot,
         position: Position,
     ) -> None:
         self._settings, self._context, self._connection = settings, context, connection
-        self._publication, self._stream, self._position = publication, stream, position
+        self._publication, self._slot, self._position = publication, slot, position
+        self._members = Members(settings, context, connection, publication, position)
         self._formats: dict[int, TableFormat | OutboxFormat | None] = {}
-        self._keyless: set[int] = set()
+        self._unrepeatable: set[int] = set()  # keyless tables and outboxes
+        fixed = FIXED_MINOR_VERSIONS.get(connection.version, 0)
+        self._needs_restart = self._misses_new_tables = connection.minor_version < fixed
+        self._previous_lsn = position.lsn
         self._batch = Batch()
         self._pause_lsn = math.inf
         self._reconcile_at = self._deadline = -math.inf
         self._steps = self._run()
+        self._open_stream()
+
+    def _open_stream(self) -> None:
+        self._stream = self._slot.stream(self._publication.name, self._position.lsn)
+        self._changes, self._is_blocked = self._follow(), False
+        try:
+            self._slot.confirmed(self._position.lsn)  # no other client can move the slot now
+        except BaseException:
+            self._stream.close()
+            raise
+
+    def _restart_stream(self) -> None:
+        self._stream.close()
+        self._open_stream()
 
     def close(self) -> None:
-        """Release the snapshot, if there is one."""
+        """Release the slot, and the snapshot if there is one."""
         self._steps.close()
+        self._stream.close()
+
+    def confirm(self, lsn: int) -> None:
+        """Let the server discard the transactions that committed before an LSN."""
+        self._stream.confirm(lsn)
 
     def read(self, limits: Limits) -> list[SourceRecord]:
         """Return the next records."""
@@ -89,79 +122,155 @@ class Reader:
         return self._batch.records
 
     def _reconcile(self) -> None:
-        added = self._publication.reconcile(self._position)
-        if self._settings.snapshot:
-            self._position.pending += added
-        elif added:
-            self._context.warn(f"added without their earlier rows: {', '.join(added)}")
+        settings = self._settings
+        added = self._members.reconcile(snapshot=settings.snapshot)
+        self._needs_restart |= self._misses_new_tables and bool(added)
+        if not settings.snapshot and (tables := [x for x in added if not settings.is_outbox(x)]):
+            self._context.warn(f"added without their earlier rows: {', '.join(tables)}")
         self._reconcile_at = time.monotonic() + RECONCILE_S
 
     def _pending(self) -> list[Table]:
+        """The tables of the next round."""
         selected = self._publication.tables
-        return [selected[each] for each in self._position.pending if each in selected]
+        tables = [selected[each] for each in self._position.pending if each in selected]
+        return [each for each in tables if self._settings.is_outbox(each.name)] or tables
+
+    def _advance(self) -> None:
+        next(self._changes)
+        if self._position.pass_restarts():
+            self._restart_stream()
 
     def _run(self) -> Generator[None]:
-        position, changes = self._position, self._follow()
+        position = self._position
         while True:
             self._pause_lsn = math.inf
             if not (tables := self._pending()):
                 self._context.snapshot = None
-                yield next(changes)
-                continue
-            if self._context.snapshot is None:
+            elif self._context.snapshot is None:
                 rows = position.cursor.rows if position.cursor else 0
                 self._context.snapshot = Snapshot(tables[0].name, rows, None, len(tables))
+            if not tables and not self._needs_restart:
+                self._advance()
+                yield
+                continue
+            self._needs_restart = False
             for _ in await_writers(self._connection, self._context):
-                yield next(changes)
-            tables = self._pending()
-            with closing(Round(self._settings, self._context, position)) as snapshot:
-                yield from snapshot.take()
+                self._advance()
+                yield
+            if self._pending():
+                yield from self._round()
+            else:
+                self._schedule_restart(self._connection.end_lsn())
+
+    def _schedule_restart(self, lsn: int) -> None:
+        if self._misses_new_tables:
+            self._position.restarts.append((lsn, lsn))
+
+    def _round(self) -> Iterator[None]:
+        settings, position, tables = self._settings, self._position, self._pending()
+        exclusions = self._publication.exclusions
+        with closing(Round(settings, self._context, position, exclusions)) as snapshot:
+            yield from snapshot.take()
+            self._reconcile()  # the exclusions must be at least as new as the snapshot
+            self._schedule_restart(snapshot.lsn)
+            if settings.is_outbox(tables[0].name):
+                yield from self._look_ahead(snapshot, {each.oid for each in tables})
+            else:
                 self._pause_lsn = snapshot.lsn
                 self._stream.confirm(0)  # requests a keepalive
                 while position.lsn < snapshot.lsn:
-                    yield next(changes)
-                yield from snapshot.copy(tables, self._batch)
+                    if self._is_blocked:
+                        return
+                    self._advance()
+                    yield
+                self._previous_lsn = max(self._previous_lsn, snapshot.lsn)
+            yield from snapshot.copy(tables, self._batch)
+
+    def _look_ahead(self, snapshot: Round, oids: set[int]) -> Iterator[None]:
+        """Find the outboxes' events that the stream will deliver before a snapshot's LSN."""
+        column, ahead = outbox_columns(self._settings)[0], self._position.lsn
+        names: dict[int, list[str]] = {}
+        for end_lsn, next_lsn in [*self._position.restarts, (snapshot.lsn, snapshot.lsn)]:
+            self._stream.close()
+            self._stream = self._slot.stream(self._publication.name, ahead)
+            while ahead < end_lsn:
+                yield
+                for message in self._stream.receive(0.05):
+                    if type(message) is Relation:
+                        names[message.oid] = [each.name for each in message.columns]
+                    elif type(message) is Change and message.op == b"c" and message.oid in oids:
+                        row = dict(zip(names[message.oid], message.new or (), strict=True))
+                        snapshot.streamed.add((message.oid, row.get(column)))
+                    elif isinstance(message, (Commit, Keepalive)):
+                        ahead = max(ahead, message.lsn)
+            ahead = max(next_lsn, self._position.lsn)
+        self._restart_stream()
+
+    def _awaits_copy(self, name: str) -> bool:
+        """Whether a table's copy is scheduled, or will be when the table can be added."""
+        settings, position = self._settings, self._position
+        if name in position.tables:
+            return name in position.pending and name in self._publication.tables
+        return (
+            settings.snapshot and name in self._publication.tables and not settings.is_outbox(name)
+        )
 
     def _follow(self) -> Iterator[None]:
-        """Add changes to the batch. Yields often, when it is full, and at ``_pause_lsn``."""
+        """Add changes to the batch. Yields often, when it is full, and at a pause or restart."""
         position, batch, formats = self._position, self._batch, self._formats
-        commit, xid, count, stamp, previous_lsn = (0, 0), 0, 0, b"", position.lsn
+        commit, xid, count, stamp = (0, 0), 0, 0, b""
         while True:
             for message in self._stream.receive(max(self._deadline - time.monotonic(), 0)):
                 if type(message) is Change:
                     count += 1
                     if count <= position.changes:
                         continue
-                    position.changes, position.last_commit = count, commit
                     form = formats[message.oid]
-                    # Without a key, a row's snapshot record would be a duplicate of its insert.
-                    if form and not (
-                        message.oid in self._keyless and form.name in position.pending
-                    ):
+                    if form and message.oid in self._unrepeatable and self._awaits_copy(form.name):
+                        form = yield from self._before_copy(form)
+                    position.changes, position.last_commit = count, commit
+                    if form:
                         form.add(batch, message, stamp)
                         if batch.is_full:
                             yield
                 elif isinstance(message, (Begin, Commit, Keepalive)):
                     if type(message) is Begin:
                         commit, xid, count = (message.lsn, message.time_us), message.xid, 0
-                        stamp = transaction_members(message.time_us, xid, previous_lsn)
+                        stamp = transaction_members(message.time_us, xid, self._previous_lsn)
                     elif type(message) is Commit:
-                        previous_lsn, stamp = message.lsn, b""
+                        self._previous_lsn, stamp = message.lsn, b""
                     elif stamp:  # a keepalive inside a transaction
                         continue
                     if message.lsn > position.lsn:
                         position.lsn, position.changes = message.lsn, 0
-                    if position.lsn >= self._pause_lsn:
+                    if position.lsn >= self._pause_lsn or position.restarts:
                         yield
                 elif type(message) is Origin:
-                    stamp = transaction_members(commit[1], xid, previous_lsn, message)
+                    stamp = transaction_members(commit[1], xid, self._previous_lsn, message)
                 elif type(message) is Relation:
                     formats[message.oid] = self._format(message)
                 elif type(message) is Truncate:
-                    for member in position.tables.values():
-                        if member.oid in message.oids and member.missed != "truncate":
-                            member.missed, self._reconcile_at = "truncate", -math.inf
+                    self._on_truncate(message)
             yield
+
+    def _before_copy(
+        self, form: TableFormat | OutboxFormat
+    ) -> Generator[None, None, OutboxFormat | None]:
+        """Skip a keyless change, which the copy will contain. An outbox event waits for it."""
+        if isinstance(form, TableFormat):
+            return None
+        self._is_blocked = True
+        while self._awaits_copy(form.name):
+            yield
+            time.sleep(0.01)
+        self._is_blocked = False
+        return form
+
+    def _on_truncate(self, message: Truncate) -> None:
+        for member in self._position.tables.values():
+            if member.oid in message.oids and member.missed != "truncate":
+                member.miss("truncate")
+                self._reconcile_at = -math.inf
 
     def _format(self, relation: Relation) -> TableFormat | OutboxFormat | None:
         """A table that was renamed to a name outside the settings keeps its former name."""
@@ -172,15 +281,42 @@ class Reader:
             if not (name := next((x for x in known if known[x].oid == relation.oid), "")):
                 return None
             relation.schema, relation.table = name.split(".", 1)
-        elif relation.oid not in self._publication.oids:
+        elif relation.oid not in self._publication.catalog or (
+            name in self._publication.tables and name not in known
+        ):
             self._reconcile()
-        for other, member in known.items():
+        self._reconcile_at = min(self._reconcile_at, time.monotonic() + _AFTER_DDL_S)
+        for other, member in self._position.tables.items():
             if member.oid == relation.oid and other != name and other not in self._position.pending:
-                member.missed = member.missed or "rename"
+                member.miss("rename")
         types = read_types(connection, relation.columns)
         if settings.is_outbox(name):
+            self._unrepeatable.add(relation.oid)
             return OutboxFormat(settings, context, name, types)
         definition = read_definition(connection, relation.oid)
-        form = TableFormat(settings, context, connection.database, relation, definition, types)
-        (self._keyless.discard if form.key else self._keyless.add)(relation.oid)
+        if (hidden := self._hidden(name, relation, definition)) is None:
+            return None
+        database = connection.database
+        form = TableFormat(settings, context, database, relation, definition, types, hidden)
+        (self._unrepeatable.discard if form.key else self._unrepeatable.add)(relation.oid)
         return form
+
+    def _hidden(self, name: str, relation: Relation, definition: Definition) -> set[str] | None:
+        """The columns to omit from a relation's changes; None to omit the changes."""
+        exclusions, table = (
+            self._publication.exclusions,
+            self._publication.catalog.get(relation.oid),
+        )
+        sent = [each.name for each in relation.columns]
+        fields = [
+            Field(each.number, each.name)
+            for each in definition.columns
+            if each.name in sent or not (each.generated or (table and not table.lists(each.name)))
+        ]
+        hidden = exclusions.hidden_in_change(relation.oid, name, sent, fields)
+        if hidden is None or table or name in self._position.tables:
+            return hidden
+        doubtful = exclusions.hidden_in_unseen(relation.oid, name, sent)
+        if doubtful is None or doubtful - hidden:
+            self._context.warn(f"the dropped {name} may have held excluded data, which is omitted")
+        return None if doubtful is None else hidden | doubtful

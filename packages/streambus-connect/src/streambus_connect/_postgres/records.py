@@ -117,13 +117,14 @@ class TableFormat:
         relation: Relation,
         definition: Definition,
         types: dict[str, Type],
+        hidden: set[str],
     ) -> None:
         self.name = f"{relation.schema}.{relation.table}"
         self.key = definition.key_of(relation)
         self._settings, self._warn, self._names = settings, context.warn, list(types)
         prefix = settings.topic_prefix or context.name
         self._topic = f"{prefix}.{topic_suffix(self.name)}"
-        self._hidden = [x for x in types if not settings.includes(f"{self.name}.{x}")]
+        self._hidden = [x for x in types if x in hidden]
         used = (x for x in types if x in self.key or x not in self._hidden)
         self._encodings = encodings = {x: encoding_of(types[x], settings) for x in used}
         self._converters = [(x, e.convert) for x, e in encodings.items() if e.convert is not str]
@@ -291,10 +292,10 @@ class OutboxFormat:
         return bytes.fromhex(text[2:]) if is_binary else text.encode(errors="surrogateescape")
 
     def add(self, batch: Batch, change: Change, _stamp: bytes) -> None:
-        """Add the record of an insert."""
+        """Add the record of an insert, or of a copied row."""
         if change.op == b"u":
             self._warn(f"updates of the outbox {self.name} are ignored")
-        if change.op != b"c":
+        if change.op not in (b"c", b"r"):
             return
         row = dict(zip(self._types, change.new or (), strict=True))
         event, _, key, value = (self._bytes(each, row.get(each)) for each in self._columns)

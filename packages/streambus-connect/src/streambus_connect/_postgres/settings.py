@@ -52,6 +52,7 @@ class PostgresSettings:
     slot: str | None = None
     publication: str | None = None
     snapshot: bool = True
+    snapshot_on_change: bool = True
     topic_prefix: str | None = None
     decimals: Literal["string", "precise", "double"] = "string"
     times: Literal["isostring", "adaptive", "adaptive_time_microseconds", "connect"] = "isostring"

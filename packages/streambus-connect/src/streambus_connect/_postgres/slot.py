@@ -161,6 +161,28 @@ class Slot:
         if last != expected:
             raise gap_error("the database was restored to an earlier state", self._context.name)
 
+    def unreadable(self, publication: str, lsn: int) -> list[tuple[int, int]]:
+        """The range after an LSN, if any, in which the publication did not exist.
+
+        A stream fails at the first change in it. The server does not tell where it ends, so this
+        bisects for the earliest start from which a stream succeeds.
+        """
+
+        def failure(start: int, end: int) -> int | None:
+            with closing(self.stream(publication, start)) as stream:
+                return stream.readable_until(end)
+
+        for _ in await_writers(self._connection, self._context):
+            time.sleep(0.02)
+        high = self._connection.end_lsn()
+        if (reached := failure(lsn, high)) is None:
+            return []
+        first = low = max(reached, lsn)
+        while high - low > 1:
+            middle = (low + high) // 2
+            low, high = (low, middle) if failure(middle, high) is None else (middle, high)
+        return [(first, high)]
+
     def take_over(self, publication: str, offset: DebeziumOffset, position: Position) -> None:
         """Advance a position from the slot's to Debezium's last record, confirming nothing."""
         end_lsn = self.history().lsn

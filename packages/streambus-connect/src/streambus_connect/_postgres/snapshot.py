@@ -14,13 +14,20 @@ from streambus_connect._postgres.catalog import Type, read_definition, read_type
 from streambus_connect._postgres.connection import Connection, identifier
 from streambus_connect._postgres.pgoutput import Change, Relation, copied_row
 from streambus_connect._postgres.position import Cursor, Position
-from streambus_connect._postgres.records import Batch, TableFormat, transaction_members
+from streambus_connect._postgres.records import (
+    Batch,
+    OutboxFormat,
+    TableFormat,
+    outbox_columns,
+    transaction_members,
+)
 from streambus_connect._postgres.slot import create_slot
 from streambus_connect.errors import OutageError
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Callable, Iterator
 
+    from streambus_connect._postgres.exclusions import Exclusions
     from streambus_connect._postgres.settings import PostgresSettings
     from streambus_connect._postgres.tables import Table
 
@@ -32,6 +39,9 @@ _STORAGE = """
         sum(reltuples::int8) FILTER (WHERE relkind = 'r' AND reltuples >= 0)
     FROM pg_class WHERE oid = ANY (ARRAY(SELECT relid::oid FROM pg_partition_tree({0})) || {0}::oid)
 """
+_INSERTION = {"(xid)": Type("int8"), "(table)": Type("oid"), "(row)": Type("tid")}
+"""Orders the events of an outbox whose IDs are random."""
+_WITH_INSERTION = '(SELECT *, xmin::text::int8 "(xid)", tableoid "(table)", ctid "(row)" FROM {}) t'
 
 
 def _copy_statement(table: Table, types: dict[str, Type], key: list[str], cursor: Cursor) -> str:
@@ -42,7 +52,8 @@ def _copy_statement(table: Table, types: dict[str, Type], key: list[str], cursor
     casts = {x: f"::{types[x].schema}.{identifier(types[x].name)}" for x in key}
     order = ", ".join(identifier(x) + (casts[x] if types[x].kind == "e" else "") for x in key)
     schemas = (types[each].schema for each in key if types[each].kind == "b")
-    query = f"SELECT {', '.join(map(identifier, types))} FROM {table.sql}"  # noqa: S608 - quoted
+    rows = _WITH_INSERTION.format(table.sql) if key == list(_INSERTION) else table.sql
+    query = f"SELECT {', '.join(map(identifier, types))} FROM {rows}"  # noqa: S608 - quoted
     query += f" WHERE ({table.filter or 'true'})"
     if cursor.key:
         texts = (each.decode(errors="surrogateescape").replace("'", "''") for each in cursor.key)
@@ -58,12 +69,21 @@ class Round:
 
     Attributes:
         lsn: The snapshot contains the transactions that committed before this LSN; 0 until known.
+        streamed: The OID and ID of the outbox events that the stream has too, and the copy omits.
     """
 
-    def __init__(self, settings: PostgresSettings, context: Context, position: Position) -> None:
+    def __init__(
+        self,
+        settings: PostgresSettings,
+        context: Context,
+        position: Position,
+        exclusions: Exclusions,
+    ) -> None:
         self._settings, self._context, self._position = settings, context, position
         self._connection = Connection(settings, replication=True)
+        self._exclusions, self._members = exclusions, dict(position.tables)
         self.lsn = 0
+        self.streamed: set[tuple[int, str | None]] = set()
 
     def close(self) -> None:
         """Release the snapshot."""
@@ -88,18 +108,25 @@ class Round:
         """Add rows to the batch. Yields often, and whenever it is full, with an exact position."""
         position, deadline = self._position, time.monotonic() + ROUND_S
         for table in tables:
+            if self._is_outdated(table):
+                continue
             estimate = self._lock(table)
-            for can_resume in self._copy_table(table, batch):
+            copy = self._copy_outbox if self._settings.is_outbox(table.name) else self._copy_table
+            for can_resume in copy(table, batch):
                 rows = position.cursor.rows if position.cursor else 0
                 self._context.snapshot = Snapshot(table.name, rows, estimate, len(position.pending))
                 yield
-                if can_resume and time.monotonic() > deadline:
+                if self._is_outdated(table) or (can_resume and time.monotonic() > deadline):
                     return
             position.pending.remove(table.name)
-            position.cursor = None
+            position.cursor, position.suspended = position.suspended, None
             self._connection.execute("ROLLBACK TO unlocked")
             if time.monotonic() > deadline:
                 return
+
+    def _is_outdated(self, table: Table) -> bool:
+        """Whether a table was removed, or has changed its shape, since this round began."""
+        return self._position.tables.get(table.name) is not self._members[table.name]
 
     def _lock(self, table: Table) -> int | None:
         """Return the estimated rows. A table rewritten after the snapshot would appear empty."""
@@ -111,23 +138,59 @@ class Round:
         return int(estimate) if estimate else None
 
     def _copy_table(self, table: Table, batch: Batch) -> Iterator[bool]:
-        connection, position, context = self._connection, self._position, self._context
-        definition = read_definition(connection, table.oid)
-        columns, key = table.copied(self._settings, *definition), definition.key
+        connection = self._connection
+        columns, key = definition = read_definition(connection, table.oid)
+        hidden = self._exclusions.hidden(
+            table.oid, table.name, ((x.number, x.name) for x in columns)
+        )
+        columns = [
+            x for x in columns if x.name in key or (table.lists(x.name) and x.name not in hidden)
+        ]
         types = read_types(connection, columns)
         relation = Relation(table.oid, table.schema, table.table, [*columns], key)
         form = TableFormat(
-            self._settings, context, connection.database, relation, definition, types
+            self._settings, self._context, connection.database, relation, definition, types, hidden
         )
-        indexes = [list(types).index(each) for each in key]
-        ordered = (columns[each] for each in indexes)
+        ordered = (columns[list(types).index(each)] for each in key)
         facts = [
             (x.name, x.type_oid, x.modifier, x.collation, types[x.name].labels) for x in ordered
         ]
-        order, cursor = xxh64_hexdigest(ascii(facts).encode()), position.cursor
+        return self._copy_rows(table, batch, types, key, ascii(facts), form.add)
+
+    def _copy_outbox(self, table: Table, batch: Batch) -> Iterator[bool]:
+        columns, key = read_definition(self._connection, table.oid)
+        types, name = read_types(self._connection, columns), outbox_columns(self._settings)[0]
+        if not key or types[key[0]].name not in ("int2", "int4", "int8"):
+            types, key = types | _INSERTION, list(_INSERTION)
+        form = OutboxFormat(self._settings, self._context, table.name, types)
+
+        def add(batch: Batch, change: Change, stamp: bytes) -> None:
+            event = dict(zip(types, change.new or (), strict=True)).get(name)
+            if (table.oid, event) not in self.streamed:
+                form.add(batch, change, stamp)
+
+        return self._copy_rows(table, batch, types, key, ascii(key), add)
+
+    def _copy_rows(
+        self,
+        table: Table,
+        batch: Batch,
+        types: dict[str, Type],
+        key: list[str],
+        facts: str,
+        add: Callable[[Batch, Change, bytes], None],
+    ) -> Iterator[bool]:
+        """Continue at the cursor if it has the same ``facts``, which describe the key's order."""
+        connection, position = self._connection, self._position
+        indexes = [list(types).index(each) for each in key]
+        order, cursor = xxh64_hexdigest(facts.encode()), position.cursor
         if not (key and cursor and (cursor.table, cursor.order) == (table.name, order)):
+            if cursor and cursor.table != table.name and self._settings.is_outbox(table.name):
+                position.suspended = position.suspended or cursor
             if cursor and cursor.table == table.name and cursor.rows:
-                context.warn(f"{table.name} is copied again: it has no key, or its key was altered")
+                self._context.warn(f"{table.name} is copied again: it has no key, or was altered")
+                if not key:
+                    position.tables[table.name].miss("repeat")
             cursor = position.cursor = Cursor(table.name, order, [], 0)
         connection.execute(_copy_statement(table, types, key, cursor))
         has_ended, first = False, cursor.rows
@@ -136,7 +199,7 @@ class Round:
             lines, has_ended = connection.receive(0.05)
             for line in lines:
                 row = copied_row(line)
-                form.add(batch, Change(b"r", self.lsn, table.oid, None, row), self._stamp)
+                add(batch, Change(b"r", self.lsn, table.oid, None, row), self._stamp)
                 cursor.rows += 1
                 if batch.is_full or line is lines[-1]:
                     cursor.key = [(row[x] or "").encode(errors="surrogateescape") for x in indexes]

@@ -5,11 +5,12 @@ Rules:
     2. With a stored position, only ``reset`` creates a slot or a publication.
     3. A first start creates nothing until ``check`` would pass.
     4. A first start refuses a slot that another reader uses or has claimed.
+    5. A reset keeps every change that the slot can deliver, unless it is asked to skip them.
 """
 
 from __future__ import annotations
 
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, suppress
 from functools import cached_property
 from typing import TYPE_CHECKING
 
@@ -17,8 +18,15 @@ import msgspec
 
 from streambus_connect._plugin import Context, Finding, Json, Limits, Reset, Source, SourceRecord
 from streambus_connect._postgres.checks import column_findings, server_findings, slot_findings
-from streambus_connect._postgres.connection import Connection
-from streambus_connect._postgres.position import DebeziumOffset, Position, parse_position
+from streambus_connect._postgres.connection import Connection, UndefinedObjectError
+from streambus_connect._postgres.exclusions import Lineage
+from streambus_connect._postgres.members import Members
+from streambus_connect._postgres.position import (
+    DebeziumOffset,
+    Position,
+    StartError,
+    parse_position,
+)
 from streambus_connect._postgres.publication import Publication
 from streambus_connect._postgres.reader import Reader
 from streambus_connect._postgres.records import topic_suffix
@@ -61,15 +69,24 @@ class PostgresSource(Source):
     def close(self) -> None:
         self._stack.close()
 
+    def _members(self, position: Position) -> Members:
+        return Members(self.settings, self.context, self._connection, self._publication, position)
+
+    def _adopt(self, stored: Position | DebeziumOffset | None) -> None:
+        """Select tables and columns by the exclusions that a position has followed."""
+        if isinstance(stored, Position):
+            stored.upgrade(self.settings)
+            self._publication.adopt(stored)
+
     def open(self, position: Json | None) -> None:
         stored = parse_position(position)
         _require(server_findings(self._connection))
+        self._adopt(stored)
+        if stored:  # also if a gap follows, because the application's updates depend on it
+            self._publication.upgrade()
         self._position = start = self._resume(stored)
-        self._stream = self._slot.stream(self._publication.name, start.lsn)
-        self._stack.callback(self._stream.close)
-        self._slot.confirmed(start.lsn)  # no other client can move the slot now
         self._reader = Reader(
-            self.settings, self.context, self._connection, self._publication, self._stream, start
+            self.settings, self.context, self._connection, self._publication, self._slot, start
         )
         self._stack.callback(self._reader.close)
         for each in (*self._publication.unmatched(), *self._column_findings()):
@@ -82,7 +99,7 @@ class PostgresSource(Source):
         return self._reader.read(limits), msgspec.to_builtins(self._position)
 
     def committed(self, position: Json) -> None:
-        self._stream.confirm(position["lsn"])
+        self._reader.confirm(position["lsn"])
         self._publication.claim()
 
     def retained_bytes(self) -> int | None:
@@ -96,16 +113,18 @@ class PostgresSource(Source):
             self._publication.verify(stored)
         elif stored or self._slot.state():
             if stored is None and self._publication.is_claimed:
-                raise FatalError(
+                raise StartError(
                     f"the slot {self._slot.name} belongs to another source or cluster, or this"
-                    " source's position was deleted; set another slot, or drop this one with"
-                    f" `streambus connect reset FILE {self.context.name} --drop-slot`"
+                    " source's position was deleted",
+                    "set another slot, or continue at this one if no other source needs it, with"
+                    f" `streambus connect reset FILE {self.context.name} --accept-gap`",
                 )
             self._slot.confirmed()
             if not self._publication.oid:
-                raise FatalError(
+                raise StartError(
                     f"the slot {self._slot.name} exists, but not the publication"
-                    f" {self._publication.name}; set publication to the slot's, or set another slot"
+                    f" {self._publication.name}",
+                    "set publication to the slot's, or set another slot",
                 )
 
     def _resume(self, stored: Position | DebeziumOffset | None) -> Position:
@@ -129,10 +148,13 @@ class PostgresSource(Source):
         _require(slot_findings(self._connection, (state is None) + snapshot))
         self._publication.create()
         position = Position(
-            system=history.system, timeline=history.timeline, publication=self._publication.oid
+            system=history.system,
+            timeline=history.timeline,
+            publication=self._publication.oid,
+            lineage=self._publication.exclusions.lineage,
         )
-        added = self._publication.reconcile(position)
-        position.pending = added if snapshot else []
+        self._publication.adopt(position)
+        self._members(position).reconcile(snapshot=snapshot)
         position.start_at(state.lsn if state else self._slot.create())
         return position
 
@@ -140,10 +162,12 @@ class PostgresSource(Source):
         try:
             stored, connection = parse_position(position), self._connection
             yield from (problems := list(server_findings(connection)))
+            self._adopt(stored)
             yield from dict.fromkeys(self._publication.findings())
             yield from self._column_findings()
             if isinstance(stored, Position):
-                yield from self._publication.missed(stored)
+                for each in self._members(stored).states():
+                    yield Finding(each.problem, each.remedy, is_error=False)
             if not problems:
                 needed = (self._slot.state() is None) + self.settings.snapshot
                 yield from slot_findings(connection, needed)
@@ -151,9 +175,10 @@ class PostgresSource(Source):
                 self._verify(stored)
         except OutageError as error:
             yield Finding(str(error), "check url, the password, the server and its pg_hba.conf")
-        except FatalError as error:
-            problem, _, remedy = str(error).rpartition("; ")
-            yield Finding(problem, remedy)
+        except StartError as error:
+            yield Finding(error.problem, error.remedy)
+        except ConfigError as error:
+            yield Finding(str(error), f"correct {error.key}")
 
     def topics(self) -> Iterator[str]:
         prefix = self.settings.topic_prefix or self.context.name
@@ -162,32 +187,88 @@ class PostgresSource(Source):
             yield "outbox.event.*" if is_outbox else f"{prefix}.{topic_suffix(name)}"
 
     def reset(self, position: Json | None, request: Reset) -> Json | None:
-        if request.action == "accept-gap":
-            raise ConfigError(request.action, "is not a reset of postgres; use --to latest")
         if request.action == "drop":
             self._slot.drop()
             self._publication.drop()
             return None
         _require(server_findings(self._connection))
+        try:
+            stored = parse_position(position)
+        except StartError:
+            if request.action != "latest":
+                raise
+            stored = None
+        if isinstance(stored, Position) and self._has_other_oids(stored):
+            stored.lineage, stored.tables = Lineage(aliases=stored.lineage.aliases), {}
+        self._adopt(stored)
+        self._publication.upgrade()
         _require((*self._publication.findings(), *self._column_findings()))
         for pattern in request.tables:
             if not any(matches(each, pattern) for each in self._publication.tables):
                 raise ConfigError(pattern, "is not a table of this source; use schema.table")
-        snapshot = {"snapshot": True, "latest": False}.get(request.action, self.settings.snapshot)
-        if request.action != "latest":
+        if request.action == "latest":
+            self._slot.drop()
+            return msgspec.to_builtins(self._start(snapshot=False))
+        is_copy = request.action != "accept-gap" or stored is None
+        snapshot = request.action == "snapshot" or (is_copy and self.settings.snapshot)
+        start = None
+        if stored or request.action != "accept-gap":
             try:
-                return self._copy_again(position, request.tables or ("*",), snapshot=snapshot)
+                start = self._continue(stored, request, snapshot=snapshot)
             except GapError:
                 if request.tables:  # the gap concerns other tables too
                     raise
-        self._slot.drop()
-        return msgspec.to_builtins(self._start(snapshot=snapshot))
+        return msgspec.to_builtins(start or self._recover(stored, snapshot=snapshot))
 
-    def _copy_again(self, position: Json, patterns: tuple[str, ...], *, snapshot: bool) -> Json:
-        """Treat tables as newly added. The slot stays, so its deletes and outbox events arrive."""
-        stored = parse_position(position)
+    def _has_other_oids(self, stored: Position) -> bool:
+        """Whether the tables were restored from a dump. ``pg_upgrade`` keeps their OIDs."""
+        oids = {each.name: each.oid for each in self._publication.catalog.values()}
+        is_kept = any(oids.get(name) == each.oid for name, each in stored.tables.items())
+        return not is_kept and stored.system != self._slot.history().system
+
+    def _continue(
+        self, stored: Position | DebeziumOffset | None, request: Reset, *, snapshot: bool
+    ) -> Position:
+        """Treat tables as newly added, at the stored LSN. Raises `GapError` if that is gone."""
+        settings, publication = self.settings, self._publication
         start = stored if isinstance(stored, Position) else self._resume(stored)
-        start.tables = {x: each for x, each in start.tables.items() if not matches(x, *patterns)}
-        added = self._publication.reconcile(self._resume(start))
-        start.pending += added if snapshot else []
-        return msgspec.to_builtins(start)
+        chosen = [x for x in publication.tables if matches(x, *request.tables or ("*",))]
+        for name in start.tables.keys() & set(chosen):
+            member, table = start.tables[name], publication.tables[name]
+            # A copy repeats an outbox's delivered events, so only its exact name requests one.
+            is_unnamed_outbox = settings.is_outbox(name) and name not in request.tables
+            if request.action == "accept-gap" or (is_unnamed_outbox and member.oid == table.oid):
+                now = table.member()
+                if now.entry:
+                    now.missed = None if request.action == "accept-gap" else member.missed
+                    now.shape = member.shape if now.oid == member.oid else None
+                    start.tables[name] = now
+                    continue
+            del start.tables[name]
+        is_copy = snapshot or (request.action == "accept-gap" and settings.snapshot)
+        self._members(self._resume(start)).reconcile(snapshot=is_copy)
+        for name in filter(settings.is_outbox, start.tables.keys() & set(request.tables)):
+            _require(publication.access_findings(publication.tables[name]))
+            start.pending += [name] * (name not in start.pending)
+        return start
+
+    def _recover(self, stored: Position | DebeziumOffset | None, *, snapshot: bool) -> Position:
+        """Start after a gap, with all changes that the slot can still deliver."""
+        slot, state = self._slot, self._slot.released()
+        if state and state.is_lost:
+            slot.drop()
+        start = self._start(snapshot=snapshot)
+        if isinstance(stored, Position):
+            owed = (x for x in stored.pending if x in start.tables and x not in start.pending)
+            start.pending += list(owed)
+            if stored.publication != start.publication:
+                with suppress(GapError):  # only the publication has a gap, so nothing repeats
+                    slot.verify(stored)
+                    with suppress(UndefinedObjectError):
+                        slot.verify_replay(self._publication.name, stored)
+                    start.lsn, start.changes = stored.lsn, stored.changes
+                    start.last_commit = stored.last_commit
+        if state and not state.is_lost:
+            start.restarts = slot.unreadable(self._publication.name, start.lsn)
+            start.pass_restarts()
+        return start

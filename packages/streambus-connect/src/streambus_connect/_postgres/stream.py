@@ -8,7 +8,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from streambus_connect._postgres import pgoutput
-from streambus_connect._postgres.connection import Connection, identifier
+from streambus_connect._postgres.connection import Connection, UndefinedObjectError, identifier
 from streambus_connect._postgres.pgoutput import Begin, Change, Commit, Keepalive, Message
 from streambus_connect.errors import OutageError
 
@@ -77,6 +77,17 @@ class Stream:
         if has_ended:
             raise OutageError("PostgreSQL has ended the replication stream")
         return map(pgoutput.decode, messages)
+
+    def readable_until(self, end_lsn: int) -> int | None:
+        """The LSN reached before a change that lacks the publication; None if there is none."""
+        reached = 0
+        with suppress(UndefinedObjectError):
+            while reached < end_lsn:
+                for message in self.receive(0.1):
+                    if isinstance(message, Commit | Keepalive):
+                        reached = max(reached, message.lsn)
+            return None
+        return reached
 
     def scan(self, end_lsn: int) -> Iterator[tuple[Begin, int, Change]]:
         """Yield each change that committed before an LSN, with its number in its transaction."""

@@ -9,13 +9,11 @@ from msgspec import Struct, field
 from streambus_connect._plugin import Finding
 from streambus_connect._postgres.connection import Connection, identifier
 from streambus_connect._postgres.position import Member
+from streambus_connect._postgres.shapes import Layout
 from streambus_connect._rows.offsets import OFFSETS_COLUMNS
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
-
-    from streambus_connect._postgres.catalog import Attribute
-    from streambus_connect._postgres.settings import PostgresSettings
 
 _TABLES = """
     WITH listed AS MATERIALIZED (
@@ -37,6 +35,8 @@ _TABLES = """
             WHERE relispartition AND inhrelid = c.oid AND i.xmin <> a.xmin) AS attached,
         CASE WHEN to_jsonb(r)->>'prattrs' IS NOT NULL THEN details->'attnames' END AS columns,
         details->'rowfilter' AS filter,
+        md5(concat(relfilenode, ARRAY(SELECT xmin FROM pg_attribute WHERE attrelid = c.oid),
+            ARRAY(SELECT xmin FROM pg_index WHERE indrelid = c.oid))) AS revision,
         CASE WHEN details IS NOT NULL THEN coalesce(r.oid, SCHEMA_ENTRY, p.oid) END AS entry,
         ARRAY(SELECT x FROM (VALUES ('insert', pubinsert), ('update', pubupdate),
             ('delete', pubdelete)) v(x, is_published) WHERE NOT is_published) AS omitted
@@ -66,7 +66,9 @@ class Table(Struct):
         omitted: The operations that the publication omits.
         columns: The publication's column list.
         filter: The publication's row filter, as SQL.
+        revision: Changes whenever its layout does.
         partitions: Its partitions at all levels.
+        layout: Its columns and key; empty if the source does not need them.
     """
 
     oid: int
@@ -86,7 +88,9 @@ class Table(Struct):
     omitted: tuple[str, ...]
     columns: list[str] | None
     filter: str | None
+    revision: str
     partitions: list[Table] = field(default_factory=list)
+    layout: Layout = field(default_factory=Layout)
 
     @property
     def name(self) -> str:
@@ -98,13 +102,9 @@ class Table(Struct):
         """The table in a statement: with its partitions, but without inheriting tables."""
         return ("" if self.is_partitioned else "ONLY ") + identifier(self.schema, self.table)
 
-    def copied(
-        self, settings: PostgresSettings, columns: list[Attribute], key: list[str]
-    ) -> list[Attribute]:
-        """The columns that a snapshot reads."""
-        listed = self.columns or [each.name for each in columns]
-        shown = {x for x in listed if settings.includes(f"{self.name}.{x}")}
-        return [each for each in columns if each.name in shown or each.name in key]
+    def lists(self, column: str) -> bool:
+        """Whether the publication's column list, if there is one, has a column."""
+        return self.columns is None or column in self.columns
 
     def member(self) -> Member:
         """What a position stores about the table."""

@@ -1,0 +1,246 @@
+"""Keeps excluded data unpublished when it gets another name. Pure.
+
+Settings exclude by name. The position stores which tables and column numbers had such a name, the
+exclusion's *origin*.
+
+Rules:
+    1. A table or column keeps its exclusion when it is renamed or detached.
+    2. A new table that resembles one with an exclusion may be its copy, and gets that exclusion.
+    3. An exact name in ``tables`` or ``columns`` overrides rules 1 and 2.
+    4. An exclusion ends when its origin exists, and the settings no longer exclude it.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from msgspec import Struct, field
+
+from streambus_connect._postgres.settings import PostgresSettings, matches
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+
+    from streambus_connect._postgres.shapes import Field
+    from streambus_connect._postgres.tables import Table
+
+Place = tuple[int, int]
+"""A table's OID, and a column's number or `WHOLE`."""
+WHOLE = 0
+
+
+class Lineage(Struct, omit_defaults=True):
+    """What a position stores about exclusions.
+
+    Attributes:
+        origins: The places to which each excluded name has applied.
+        aliases: The origin of each withheld name. Names survive a dump and restore; OIDs do not.
+        published: The OIDs and former names of tables that were read until they were excluded.
+        seen: The OIDs of all tables except partitions; None before the first look.
+    """
+
+    origins: dict[str, list[Place]] = field(default_factory=dict)
+    aliases: dict[str, str] = field(default_factory=dict)
+    published: list[tuple[int, str]] = field(default_factory=list)
+    seen: list[int] | None = None
+
+
+def possible_names(
+    number: int, known: Collection[str], sent: Sequence[str], fields: Sequence[Field]
+) -> set[str]:
+    """The names that a column can have in a change, which lists columns in order without numbers.
+
+    Args:
+        number: The column's number.
+        known: Names that it has had.
+        sent: The change's columns.
+        fields: The table's present columns that every change contains. Others may precede them.
+    """
+
+    def candidates(of: int) -> Sequence[str]:
+        return sent[sum(each.number < of for each in fields) : of]
+
+    others = {x.name for x in fields if x.number != number and x.name in candidates(x.number)}
+    found = set(candidates(number)) - others
+    if not found.isdisjoint(known):
+        found &= {*known, *(each.name for each in fields)}
+    return found
+
+
+class Exclusions:
+    """Applies the rules to a lineage, which it updates in place."""
+
+    def __init__(self, settings: PostgresSettings, lineage: Lineage) -> None:
+        self._settings, self.lineage = settings, lineage
+        self._tables: dict[int, Table] = {}
+        self._marks: dict[int, dict[int, str]] = {}  # the origin, by OID and column number
+        self.forget(())
+
+    @property
+    def are_used(self) -> bool:
+        """Whether anything is or was excluded."""
+        settings, lineage = self._settings, self.lineage
+        has_patterns = settings.exclude_tables or settings.exclude_columns
+        return bool(has_patterns or lineage.origins or lineage.aliases)
+
+    def _excludes(self, name: str, number: int) -> bool:
+        settings = self._settings
+        return matches(name, *(settings.exclude_columns if number else settings.exclude_tables))
+
+    def _mark(self, oid: int, number: int, origin: str) -> None:
+        if number not in (marks := self._marks.setdefault(oid, {})):
+            marks[number] = origin
+            self.lineage.origins.setdefault(origin, []).append((oid, number))
+
+    def forget(self, places: Collection[Place]) -> None:
+        """End the exclusion of some places."""
+        origins, self.lineage.origins, self._marks = self.lineage.origins, {}, {}
+        for origin, marked in origins.items():
+            for each in marked:
+                if each not in places:
+                    self._mark(*each, origin)
+
+    def dropped(self) -> set[Place]:
+        """The excluded places that no longer exist. Unread changes can still contain them."""
+        tables = (self._tables[oid] for oid in self._marks if oid in self._tables)
+        present = {(x.oid, number) for x in tables for number, _ in _names(x, x.name)}
+        return {x for each in self.lineage.origins.values() for x in each} - present
+
+    def follow(self, tables: list[Table], members: Mapping[str, int], *, is_via_root: bool) -> None:
+        """Adopt a newer catalog. ``members`` has the OID of each name that the source reads."""
+        lineage, self._tables = self.lineage, {each.oid: each for each in tables}
+        if not self.are_used:
+            lineage.seen = None
+            return
+        present = {name: number for each in tables for number, name in _names(each, each.name)}
+        for origin in {*lineage.origins, *lineage.aliases.values()} & present.keys():
+            if not self._excludes(origin, present[origin]):
+                self.forget(set(lineage.origins.get(origin, ())))
+                lineage.aliases = {x: y for x, y in lineage.aliases.items() if y != origin}
+        former = {oid: name for name, oid in members.items()}
+        ordered = sorted(tables, key=lambda each: len(each.ancestors))
+        for table in ordered:
+            for name in dict.fromkeys((table.name, former.get(table.oid, table.name))):
+                self._mark_names(table.oid, _names(table, name))
+            for part in table.partitions:
+                self._share(table, part, whole=is_via_root)
+        for table in ordered:
+            if is_via_root and self._settings.captures(table.name):
+                for part in table.partitions:  # its rows are published as the root's
+                    self._share(part, table, whole=False)
+        roots = {each.oid: each for each in tables if not each.ancestors}
+        for oid in roots.keys() - set(roots if lineage.seen is None else lineage.seen):
+            self._mark_copy(roots[oid], present, is_member=roots[oid].name in members)
+        lineage.seen = list(roots)
+        lineage.aliases = {x: y for each in roots.values() for _, x, y in self.withheld(each)}
+        lineage.published = [
+            (oid, name)
+            for oid, name in (dict(lineage.published) | former).items()
+            if WHOLE in self._marks.get(oid, ()) and name not in lineage.aliases
+        ]
+
+    def _mark_names(self, oid: int, names: Iterable[tuple[int, str]]) -> None:
+        for number, name in names:
+            if origin := name if self._excludes(name, number) else self.lineage.aliases.get(name):
+                self._mark(oid, number, origin)
+
+    def _columns(self, table: Table) -> dict[str, str]:
+        """The origin of each excluded column, by its present name."""
+        marks = self._marks.get(table.oid, {})
+        return {x.name: marks[x.number] for x in table.layout.fields if x.number in marks}
+
+    def _share(self, source: Table, target: Table, *, whole: bool) -> None:
+        if whole and (origin := self._marks.get(source.oid, {}).get(WHOLE)):
+            self._mark(target.oid, WHOLE, origin)
+        self._mark_columns(target, self._columns(source))
+
+    def _mark_columns(self, table: Table, origins: Mapping[str, str]) -> None:
+        for each in table.layout.fields:
+            if each.name in origins:
+                self._mark(table.oid, each.number, origins[each.name])
+
+    def _mark_copy(self, table: Table, present: Collection[str], *, is_member: bool) -> None:
+        origin, columns = self._resemblance(table.oid, table.table, table.layout.names)
+        if origin and not is_member:
+            self._mark(table.oid, WHOLE, origin)
+        for name, places in self.lineage.origins.items():  # the original may be dropped already
+            if name not in present and any(x and oid not in self._tables for oid, x in places):
+                columns.setdefault(name.rpartition(".")[2], name)
+        self._mark_columns(table, columns)
+
+    def _resemblance(self, oid: int, name: str, names: set[str]) -> tuple[str, dict[str, str]]:
+        """The origins that a new table gets by rule 2: its own if any, and those of its columns."""
+        is_usual = any(
+            self._tables[each].layout.names == names and WHOLE not in self._marks.get(each, ())
+            for each in self._tables.keys() & set(self.lineage.seen or ())
+        )
+        whole, columns = "", {}
+        for other in (self._tables[x] for x in self._marks if x in self._tables and x != oid):
+            theirs, is_derived = other.layout.names, other.table in name and other.table != name
+            is_similar = 2 * len(names & theirs) > len(names | theirs)
+            if (is_derived and is_similar) or (names == theirs and not is_usual):
+                whole = whole or self._marks[other.oid].get(WHOLE, "")
+            if is_derived or is_similar or names <= theirs:
+                columns.update(self._columns(other))
+        return whole, columns
+
+    def hides_table(self, oid: int, name: str) -> bool:
+        """Whether an exclusion has followed a table to a name."""
+        is_named = name in self._settings.tables or self._settings.is_outbox(name)
+        return WHOLE in self._marks.get(oid, ()) and not is_named
+
+    def hidden(self, oid: int, table: str, columns: Iterable[tuple[int, str]]) -> set[str]:
+        """Which of these columns, each with its number, record values must not contain."""
+        settings, marks = self._settings, self._marks.get(oid, {})
+        return {
+            name
+            for number, name in columns
+            if not settings.includes(f"{table}.{name}")
+            or (number in marks and f"{table}.{name}" not in settings.columns)
+        }
+
+    def hidden_in_change(
+        self, oid: int, table: str, sent: Sequence[str], fields: Sequence[Field]
+    ) -> set[str] | None:
+        """The hidden columns of a change that may be older than ``fields``; None hides it all."""
+        settings, now = self._settings, self._tables.get(oid)
+        if self.hides_table(oid, table) and (oid, table) not in self.lineage.published:
+            return None
+        found = {each for each in sent if not settings.includes(f"{table}.{each}")}
+        if not self.are_used:
+            return found
+        if now:
+            self._mark_names(oid, ((x.number, f"{now.name}.{x.name}") for x in fields))
+        # Up to the first dropped column, a name that only the change shows has a certain number.
+        pairs = enumerate(zip(fields, sent, strict=False), 1)
+        self._mark_names(oid, ((n, f"{table}.{name}") for n, (x, name) in pairs if x.number == n))
+        names = {each.number: each.name for each in fields}
+        for number, origin in self._marks.get(oid, {}).items():
+            known = {origin.rpartition(".")[2], names.get(number, "")}
+            possible = possible_names(number, known, sent, fields)
+            found |= {each for each in possible if f"{table}.{each}" not in settings.columns}
+        return found
+
+    def hidden_in_unseen(self, oid: int, table: str, sent: Sequence[str]) -> set[str] | None:
+        """Apply rule 2 to a change of a table that was dropped before any catalog showed it."""
+        whole, columns = self._resemblance(oid, table.partition(".")[2], set(sent))
+        return None if whole else columns.keys() & set(sent)
+
+    def withheld(self, table: Table) -> Iterator[tuple[int, str, str]]:
+        """The number, name and origin of what the settings alone would publish of a table."""
+        settings, marks = self._settings, self._marks.get(table.oid)
+        if not marks or not settings.captures(table.name) or settings.is_outbox(table.name):
+            return
+        if self.hides_table(table.oid, table.name):
+            yield WHOLE, table.name, marks[WHOLE]
+            return
+        for each in table.layout.fields:
+            name = f"{table.name}.{each.name}"
+            if each.number in marks and settings.includes(name) and name not in settings.columns:
+                yield each.number, name, marks[each.number]
+
+
+def _names(table: Table, name: str) -> Iterator[tuple[int, str]]:
+    """The names by which settings would refer to a table and its columns."""
+    yield WHOLE, name
+    yield from ((each.number, f"{name}.{each.name}") for each in table.layout.fields)

@@ -1,0 +1,194 @@
+"""Keeps the position's tables in step with the catalog, and reports those that need an operator.
+
+A table is *paused* until it can be added, then *copying* while it is in ``pending``, and then
+*streaming*. After DDL that changes its rows it is copied again, if the new records can replace the
+old ones. Otherwise it is *stale*: it still streams, but its topic no longer adds up to the table.
+"""
+
+from __future__ import annotations
+
+import json
+from typing import TYPE_CHECKING
+
+from msgspec.structs import replace
+
+from streambus_connect._plugin import Context, Finding, TableState
+from streambus_connect._postgres.catalog import has_older_rows, read_labels
+from streambus_connect._postgres.checks import slot_findings
+from streambus_connect._postgres.position import Member, Missed, Position, snapshot_remedy
+from streambus_connect._postgres.settings import PostgresSettings, matches
+from streambus_connect._postgres.shapes import Drift, Published
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from streambus_connect._postgres.connection import Connection
+    from streambus_connect._postgres.exclusions import Place
+    from streambus_connect._postgres.publication import Publication
+    from streambus_connect._postgres.tables import Table
+
+_HORIZON = "SELECT pg_snapshot_xmin(pg_current_snapshot())::xid"
+_WARNINGS_MAX = 10
+_EMPTY = "empty the table in its sinks, and"
+_MISSED: dict[Missed, tuple[str, str]] = {
+    "truncate": ("TRUNCATE of {} was skipped", _EMPTY),
+    "partition": ("a partition of {} was truncated or rewritten without records", _EMPTY),
+    "key": ("the key of {} was altered, so its records may not replace earlier ones", _EMPTY),
+    "repeat": ("{} has no key, and an interrupted snapshot has repeated rows", _EMPTY),
+    "alter": ("a migration has changed the rows of {} without records", "to get them,"),
+    "attach": ("a partition was attached to {} without records", "if it had rows,"),
+    "rename": ("changes of {} went to another topic while it had another name", "to get them,"),
+    "events": ("the first events of {} were not read", "provide SELECT and a free slot, and"),
+    "detach": ("a partition has left {}, and sinks keep its rows", f"to remove them, {_EMPTY}"),
+}
+
+
+class Members:
+    """Updates ``tables``, ``pending`` and ``cursor`` of a position."""
+
+    def __init__(
+        self,
+        settings: PostgresSettings,
+        context: Context,
+        connection: Connection,
+        publication: Publication,
+        position: Position,
+    ) -> None:
+        self._settings, self._context, self._connection = settings, context, connection
+        self._publication, self._position = publication, position
+        self._dropped: set[Place] = set()
+        self._dropped_lsn = 0
+
+    def reconcile(self, *, snapshot: bool) -> list[str]:
+        """Read the catalog, and return the added tables. ``snapshot`` schedules their copy.
+
+        A new table with a problem waits for its remedy, and does not stop the others.
+        """
+        settings, publication, position = self._settings, self._publication, self._position
+        [horizon] = self._connection.execute(_HORIZON)
+        publication.load()
+        publication.verify(position)
+        known = {
+            name: each
+            for name, each in position.tables.items()
+            if settings.captures(name) and name not in publication.ignored
+        }
+        if gone := sorted(known.keys() - publication.tables.keys()):
+            self._context.warn(f"tables were dropped or renamed: {', '.join(gone[-10:])}")
+        ready, paused = self._examine(known)
+        oids = {each.oid for each in known.values()}
+        added = publication.publish(ready, kept=oids)
+        position.tables = known | {each.name: each.member() for each in added}
+        position.pending = [each for each in position.pending if each in known]
+        if position.suspended and position.suspended.table not in known:
+            position.suspended = None
+        if position.cursor and position.cursor.table not in known:
+            position.cursor, position.suspended = position.suspended, None
+        for table in added:
+            if not settings.is_outbox(table.name):
+                position.pending += [table.name] * snapshot
+            elif position.outbox and matches(table.name, position.outbox) and table.oid not in oids:
+                self._add_outbox(table)
+        position.outbox = settings.outbox
+        self._compare_shapes()
+        position.horizon = int(horizon)
+        self._forget_dropped()
+        self._context.set_tables([*paused, *self.states()])
+        return [each.name for each in added]
+
+    def _examine(self, known: dict[str, Member]) -> tuple[list[Table], list[TableState]]:
+        """Warn about the tables' problems. Return the new tables that are ready, and the others."""
+        ready, paused = [], []
+        problems: list[Finding] = []
+        for name, table in self._publication.tables.items():
+            if name in known:
+                problems += self._publication.lasting_findings(table)
+                continue
+            found = list(self._publication.table_findings(table))
+            if error := next((each for each in found if each.is_error), None):
+                problem = f"{name} waits: {error.problem}"
+                paused.append(TableState(name, "paused", "check", problem, error.remedy))
+            else:
+                problems += found
+                ready.append(table)
+        for finding in problems[:_WARNINGS_MAX]:
+            self._context.warn(f"{finding.problem}; remedy: {finding.remedy}")
+        return ready, paused
+
+    def _add_outbox(self, table: Table) -> None:
+        """The stream lacks the events that a new outbox got before it was published."""
+        if table.entry == self._publication.oid:  # FOR ALL TABLES
+            return
+        if self._can_copy(table):
+            self._position.pending.append(table.name)
+        else:
+            self._position.tables[table.name].miss("events")
+
+    def _can_copy(self, table: Table) -> bool:
+        """A copy that fails would stop the other tables."""
+        found = (*self._publication.access_findings(table), *slot_findings(self._connection, 1))
+        return not any(each.is_error for each in found)
+
+    def _compare_shapes(self) -> None:
+        labels, settings = read_labels(self._connection), self._settings
+        for name, table in self._publication.tables.items():
+            member = self._position.tables.get(name)
+            if not member or member.oid != table.layout.oid or settings.is_outbox(name):
+                continue
+            attached = table.member().attached
+            if set(attached) - set(member.attached):
+                member.miss("attach")
+            parts = [each.layout for each in table.partitions]
+            now = Published(table.layout, parts, self._publication.shown(table), labels)
+            then, member.shape, member.attached = member.shape, now.shape, attached
+            if then and then != now.shape:
+                self._on_drift(table, member, now.drift(then))
+
+    def _on_drift(self, table: Table, member: Member, drift: Drift) -> None:
+        settings, position, name = self._settings, self._position, table.name
+        if drift.has_lost_partition:
+            member.miss("detach")
+        replaced = (each for each in table.partitions if each.oid in drift.replaced)
+        if not all(has_older_rows(self._connection, x.sql, position.horizon) for x in replaced):
+            member.miss("partition")
+        if drift.has_new_keys:
+            member.miss("key")
+        if not drift.has_new_values:
+            return
+        is_wanted = settings.snapshot and settings.snapshot_on_change and member.missed != "key"
+        if name not in position.pending:
+            if not (is_wanted and table.layout.key and self._can_copy(table)):
+                member.miss("alter")
+                return
+            self._context.warn(f"{name} is copied again, because its definition has changed")
+            position.pending.append(name)
+        for cursor in (position.cursor, position.suspended):
+            if cursor and cursor.table == name:
+                cursor.order = ""  # which no key has, so the copy starts over
+        position.tables[name] = replace(member)  # ends a round whose snapshot may be older
+
+    def _forget_dropped(self) -> None:
+        """Forget dropped tables and columns once the stream has passed their last change."""
+        exclusions = self._publication.exclusions
+        if (dropped := exclusions.dropped()) != self._dropped:
+            self._dropped, self._dropped_lsn = dropped, self._connection.end_lsn()
+        elif dropped and self._position.lsn >= self._dropped_lsn:
+            exclusions.forget(dropped)
+
+    def states(self) -> Iterator[TableState]:
+        """The stale tables, and those of which the source withholds more than the settings say."""
+        for name, member in self._position.tables.items():
+            table, reason = self._publication.tables.get(name), member.missed
+            if table and reason and self._settings.is_outbox(name) == (reason == "events"):
+                problem, first = _MISSED[reason]
+                first = first if table.layout.key or reason == "events" else _EMPTY
+                remedy = f"{first} {snapshot_remedy(self._context.name, [name])}"
+                is_error = reason != "detach"  # the usual way to expire rows that a lake keeps
+                yield TableState(name, "stale", reason, problem.format(name), remedy, is_error)
+        for each in self._publication.outermost:
+            for number, name, origin in self._publication.exclusions.withheld(each):
+                key = "columns" if number else "tables"
+                listed = json.dumps([*getattr(self._settings, key), name], ensure_ascii=False)
+                problem = f"{name} is not published, because it may hold the excluded {origin}"
+                remedy = f"add it to exclude_{key}, or publish it with {key} = {listed}"
+                yield TableState(each.name, "withheld", "excluded", problem, remedy, is_error=False)

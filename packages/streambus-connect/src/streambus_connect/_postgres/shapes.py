@@ -1,0 +1,164 @@
+"""A table's stored shape, and what a change of it means for the records written so far. Pure.
+
+DDL changes rows without a message in the stream, so the source compares catalogs. A position is
+stored with each batch, so a shape holds checksums instead of names and types.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, NamedTuple
+
+from msgspec import Struct, field
+from xxhash import xxh32_intdigest
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Mapping, Sequence
+
+_INTEGERS = {20, 21, 23}  # the OIDs of bigint, smallint and integer
+
+
+class Field(Struct, array_like=True):
+    """A column in the catalog.
+
+    Attributes:
+        number: Its ``attnum``, which a rename keeps, and no later column gets.
+        name: Its name.
+        type_oid: The OID of its type.
+        altered: The transaction that last changed its definition.
+        is_filled: Whether it was added with a default, which older rows now have.
+        generated: ``s`` for a stored generated column, ``v`` for a virtual one, or else empty.
+    """
+
+    number: int
+    name: str
+    type_oid: int = 0
+    altered: int = 0
+    is_filled: bool = False
+    generated: str = ""
+
+
+class Layout(Struct):
+    """A table's columns and key in the catalog. ``file`` changes when the table is rewritten."""
+
+    oid: int = 0
+    file: int = 0
+    fields: list[Field] = field(default_factory=list)
+    key: list[str] = field(default_factory=list)
+
+    @property
+    def names(self) -> set[str]:
+        """The names of the columns."""
+        return {each.name for each in self.fields}
+
+
+class Shape(Struct, omit_defaults=True):
+    """What the records of a table depend on.
+
+    Attributes:
+        columns: Four bytes for each published column: a checksum of its number and name.
+        width: The highest column number.
+        altered: A checksum of the transactions that defined the published columns.
+        files: The file number of the table and of each partition, by OID.
+        key: For each key column, its checksum, its type, and the transaction that defined it.
+        labels: The highest OID of the columns' enum labels, and a checksum of the labels.
+    """
+
+    columns: bytes
+    width: int
+    altered: int
+    files: dict[str, int]
+    key: tuple[tuple[int, int, int], ...] = ()
+    labels: tuple[int, int] | None = None
+
+
+class Drift(NamedTuple):
+    """How a table has come to differ from its records.
+
+    Attributes:
+        has_new_values: Whether rows may have values that no record contains.
+        has_new_keys: Whether a row's next record might not replace its earlier ones.
+        has_lost_partition: Whether a partition was detached or dropped.
+        replaced: The partitions with new files that no altered column explains.
+    """
+
+    has_new_values: bool
+    has_new_keys: bool
+    has_lost_partition: bool
+    replaced: list[int]
+
+
+def _checksum(*facts: object) -> int:
+    return xxh32_intdigest(ascii(facts).encode())
+
+
+def _identity(column: Field) -> int:
+    return _checksum(column.number, column.name)
+
+
+class Published:
+    """The part of a table that records contain now.
+
+    Args:
+        layout: The table.
+        partitions: Its partitions at all levels.
+        shown: The columns in record values.
+        labels: By a type's OID, the enum labels that it can contain, by their OIDs.
+    """
+
+    def __init__(
+        self,
+        layout: Layout,
+        partitions: Sequence[Layout],
+        shown: Collection[str],
+        labels: Mapping[int, Mapping[int, str]],
+    ) -> None:
+        self._layout, self._parts, self._enums = layout, [layout, *partitions], labels.keys()
+        self._fields = [x for x in layout.fields if x.name in shown or x.name in layout.key]
+        self._labels = sorted({x for y in self._fields for x in labels.get(y.type_oid, {}).items()})
+        key = (each for each in self._fields if each.name in layout.key)
+        self.shape = Shape(
+            columns=b"".join(_identity(each).to_bytes(4) for each in self._fields),
+            width=max((each.number for each in layout.fields), default=0),
+            altered=_checksum(*(each.altered for each in self._fields)),
+            files={str(each.oid): each.file for each in self._parts if each.file},
+            key=tuple((_identity(each), each.type_oid, each.altered) for each in key),
+            labels=(self._labels[-1][0], _checksum(*self._labels)) if self._labels else None,
+        )
+
+    def drift(self, then: Shape) -> Drift:
+        """Compare the table with an earlier shape."""
+        now = self.shape
+        known = {int.from_bytes(then.columns[x : x + 4]) for x in range(0, len(then.columns), 4)}
+        replaced = [int(x) for x, file in now.files.items() if then.files.get(x, file) != file]
+        is_converted = bool(replaced) and now.altered != then.altered
+        filled = {x.name for each in self._parts for x in each.fields if x.is_filled}
+        has_new_column = any(
+            each.number <= then.width or each.name in filled or each.generated
+            for each in self._fields
+            if _identity(each) not in known
+        )
+        is_relabelled = self._is_relabelled(then)
+        former = {column: (kind, altered) for column, kind, altered in then.key}
+        has_new_keys = False
+        for column, kind, altered in now.key:
+            old_kind, old_altered = former.get(column, (kind, 0))
+            is_widened = kind != old_kind and {kind, old_kind} <= _INTEGERS
+            is_rewritten = is_converted and altered != old_altered and not is_widened
+            is_renamed = is_relabelled and kind in self._enums
+            has_new_keys |= column not in known or is_rewritten or is_renamed
+        # Unread changes with a whole old row get the new key, although duplicates of it existed.
+        is_rekeyed = bool(now.key) and {each[0] for each in now.key} != former.keys()
+        is_explained = is_converted and len(replaced) == len(now.files.keys() & then.files.keys())
+        return Drift(
+            has_new_values=is_converted or has_new_column or is_relabelled or is_rekeyed,
+            has_new_keys=has_new_keys,
+            has_lost_partition=not then.files.keys() <= now.files.keys(),
+            replaced=[] if is_explained else [x for x in replaced if x != self._layout.oid],
+        )
+
+    def _is_relabelled(self, then: Shape) -> bool:
+        """A label that was only added has a higher OID, and changes no row."""
+        if then.labels is None:
+            return False
+        earlier = [each for each in self._labels if each[0] <= then.labels[0]]
+        return bool(earlier) and _checksum(*earlier) != then.labels[1]
