@@ -416,7 +416,11 @@ class LogStore:
                 or first_retained.base_offset > offset
             ):
                 first_retained = self._bisect_batches(
-                    log, lambda batch: batch.max_timestamp_ms >= bound_ms
+                    log,
+                    lambda batch: (
+                        batch.max_timestamp_ms >= bound_ms
+                        or log.is_timestamp_recent(batch.header.max_timestamp_ms, bound_ms)
+                    ),
                 )
             offset, position = self._new_log_start(first_retained, log)
         if expiry.excess_bytes is not None:

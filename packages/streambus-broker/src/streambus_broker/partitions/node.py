@@ -225,8 +225,6 @@ class Node:
         self.session_clock = SessionClock(self.loop, lambda: self.closing)
         self.leads_until_s = NEVER_S
         self.time = ClusterClock(self.clock_ms, self.steady_s, environment.unmocked_ms)
-        self.local_time_ms, self.retention_now_ms = self.time.latest_ms, self.time.earliest_ms
-        self.arrival_ms = self.time.arrival_ms
         self.changed_count = 0
         self.replica_throttles = ReplicaThrottles(state, config.node_id)
         self.retention_deleted_bytes = self.compaction_removed_bytes = 0
