@@ -103,3 +103,6 @@ class Driver:
 
     def has_warned(self, text):
         return any(text in each for each in self.context.warnings)
+
+    def states(self):
+        return [(each.table, each.phase, each.reason) for each in self.context.tables]

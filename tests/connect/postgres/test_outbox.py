@@ -1,0 +1,85 @@
+import pytest
+
+from streambus_connect._postgres import reader
+from streambus_connect.errors import FatalError, GapError
+from tests.connect.postgres.driver import TABLE, ids
+
+BOX = "create table {} (id {} primary key, aggregatetype text, aggregateid text, payload text)"
+DROP = "drop publication streambus_shop"
+
+
+def emit(first, last=None, table="box"):
+    rows = f"select 'order', 'k', n from generate_series({first}, {last or first}) n"
+    return f"insert into {table} (aggregatetype, aggregateid, payload) {rows}"
+
+
+def numbers(records):
+    return [int(each.value) for each in records if each.topic == "outbox.event.order"]
+
+
+@pytest.fixture
+def shop(shop, monkeypatch):
+    monkeypatch.setattr(reader, "RECONCILE_S", 0)
+    shop.sql(BOX.format("box", "serial"), emit(0))
+    assert shop.open(outbox="public.box*").drain() == []
+    return shop
+
+
+@pytest.mark.parametrize("kind", ["serial", "uuid default gen_random_uuid()"])
+def test_new_outbox_delivers_each_event_once_and_in_order(shop, kind):
+    shop.sql(BOX.format("box2", kind), emit(1, 6, "box2"))
+    with shop.connect() as slow:
+        slow.execute("select pg_current_xact_id()")  # delays the copy
+        records = shop.read()
+        shop.sql(emit(7, 8, "box2"), "delete from box2 where payload = '7'")
+        records += shop.read()
+    records += shop.take(3)
+    shop.sql(emit(9, 9, "box2"))
+    records += shop.open().drain()
+    shop.sql("alter table box2 rename to box3", emit(10, 10, "box3"))
+    assert numbers(records + shop.drain()) == list(range(1, 11))
+
+
+def test_new_outbox_does_not_restart_another_tables_copy(shop):
+    shop.sql(TABLE, "insert into t values (1), (2), (3)")
+    shop.take(2)
+    shop.sql(BOX.format("box2", "serial"), emit(1, 1, "box2"))
+    event, *rows = shop.open().drain()
+    assert (numbers([event]), ids(rows)) == ([1], [3])
+
+
+@pytest.mark.parametrize("action", ["snapshot", "accept-gap"])
+def test_reset_of_a_restored_position_keeps_the_slots_events(shop, action):
+    restored = shop.position
+    shop.sql(emit(1))
+    shop.drain()
+    shop.stop()
+    shop.sql(emit(2, 3))
+    shop.position = restored
+    with pytest.raises(GapError, match="ahead of"):
+        shop.open()
+    assert numbers(shop.reset(action).open().drain()) == [2, 3]
+    assert numbers(shop.reset("snapshot").open().drain()) == []
+    assert numbers(shop.reset("snapshot", "public.box").open().drain()) == [0, 1, 2, 3]
+
+
+def test_source_without_a_position_can_continue_at_its_slot(shop):
+    shop.stop()
+    shop.sql(emit(1))
+    shop.position = None
+    with pytest.raises(FatalError, match="--accept-gap"):
+        shop.open()
+    assert numbers(shop.reset("accept-gap").open().drain()) == [1]
+
+
+@pytest.mark.parametrize("is_replaced", [False, True])
+def test_reset_skips_only_the_events_that_lack_their_publication(shop, is_replaced):
+    shop.sql(emit(1, 2))
+    records = shop.take(1)
+    shop.stop()
+    shop.sql(emit(3), DROP, emit(-1))
+    if is_replaced:
+        shop.sql("create publication streambus_shop for table box", emit(4))
+    shop.reset("snapshot").sql(emit(5 if is_replaced else 4, 5))
+    records += shop.open().take(2, confirm=False)
+    assert numbers(records + shop.open().drain()) == [1, 2, 3, 4, 5]

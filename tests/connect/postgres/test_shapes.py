@@ -1,0 +1,158 @@
+import json
+from contextlib import closing
+
+import pytest
+
+from streambus_connect._postgres import reader
+from streambus_connect._postgres.connection import Connection
+from streambus_connect._postgres.settings import PostgresSettings
+from tests.connect.postgres.driver import TABLE, events, ids
+
+PARTITIONED = """
+    create type mood as enum ('sad'); create domain feeling as mood;
+    create table t (id int primary key, v varchar(5), m feeling[]) partition by range (id);
+    create table p partition of t for values from (0) to (2); create table q partition of t default;
+    insert into t select n, 'a', '{sad}' from generate_series(1, 3) n
+"""
+
+
+def assert_replays(shop, records):
+    rows = {each.key: each.value and json.loads(each.value)["after"] for each in records}
+    copy = sorted(filter(None, rows.values()), key=lambda each: each["id"])
+    assert copy == [each for [each] in shop.sql("select to_json(t) from t order by id")]
+
+
+def test_migration_that_changes_rows_copies_the_table_again(shop):
+    shop.sql(PARTITIONED)
+    records = shop.open().drain()
+    for migration in (
+        "alter table t add d int default 5",
+        "alter table t add s serial",
+        "alter table t rename v to w",
+        "alter table t alter w type varchar(5) using upper(w)",
+        "alter type mood rename value 'sad' to 'blue'",
+    ):
+        shop.sql(migration)
+        records += shop.open().drain()
+        assert_replays(shop, records)
+        assert not shop.states(), migration
+
+
+def test_migration_that_changes_no_row_copies_nothing(shop):
+    shop.sql(PARTITIONED)
+    shop.open(exclude_columns=("*.pin",)).drain()
+    for migration in (
+        "alter table t add n int, alter v type text, alter v set default 'x'",
+        "alter table t drop n, add pin int default 1; alter type mood add value 'fine'",
+        "create table r partition of t for values from (8) to (9); create index on t (v)",
+        "vacuum full p, q",
+    ):
+        shop.sql(migration)
+        assert (shop.open().drain(), shop.states()) == ([], []), migration
+
+
+@pytest.mark.parametrize(
+    ("table", "migration", "reason"),
+    [
+        (PARTITIONED, "truncate p; insert into t values (0)", "partition"),
+        (PARTITIONED, "drop table p", "detach"),
+        (f"{TABLE}; insert into t values (1)", "alter table t alter id type int using -id", "key"),
+    ],
+    ids=["truncated", "dropped", "key"],
+)
+def test_table_that_a_copy_cannot_repair_is_stale_until_its_remedy(shop, table, migration, reason):
+    shop.sql(table)
+    shop.open().drain()
+    shop.sql(migration)
+    shop.open().drain()
+    assert (shop.open().drain(), shop.states()) == ([], [("public.t", "stale", reason)])
+    assert "empty the table" in shop.context.tables[0].remedy
+    assert_replays(shop, shop.reset("snapshot", "public.t").open().drain())
+    assert not shop.states()
+
+
+@pytest.mark.parametrize("is_keyed", [True, False])
+def test_table_is_stale_if_a_copy_is_unwanted_or_would_repeat_rows(shop, is_keyed):
+    shop.sql(TABLE if is_keyed else "create table t (id int); alter table t replica identity full")
+    shop.sql("insert into t values (1)")
+    shop.open(snapshot_on_change=not is_keyed).drain()
+    shop.sql("alter table t add d int default 5")
+    assert (shop.open().drain(), shop.states()) == ([], [("public.t", "stale", "alter")])
+    assert (shop.reset("accept-gap").open().drain(), shop.states()) == ([], [])
+
+
+def test_migration_during_a_copy_repeats_the_copied_rows(shop):
+    shop.sql(PARTITIONED)
+    records = shop.open().take(2)
+    shop.stop()
+    shop.sql("alter table t add d int default 5")
+    assert_replays(shop, records + shop.open().drain())
+
+
+def test_rows_survive_when_duplicates_are_removed_for_a_new_key(shop):
+    shop.sql("create table t (id int); alter table t replica identity full")
+    shop.sql("insert into t values (1), (1), (2)")
+    shop.open().drain()
+    shop.sql("delete from t where ctid = '(0,1)'; alter table t add primary key (id)")
+    assert_replays(shop, shop.open().drain())
+
+
+def test_position_of_version_1_continues_without_a_copy(shop):
+    shop.sql(PARTITIONED, "alter table t add d int default 5")
+    shop.open(exclude_columns=("public.t.v",)).drain()
+    for each in ("lineage", "outbox", "horizon", "restarts", "suspended"):
+        del shop.position[each]
+    del shop.position["tables"]["public.t"]["shape"]
+    shop.position["version"] = 1
+    shop.sql("insert into t values (9)")
+    assert (ids(shop.open().drain()), shop.states()) == ([9], [])
+
+
+def test_keyless_table_that_waits_for_a_grant_arrives_once(shop):
+    shop.sql(TABLE, "create role waiter login replication; grant select on t to waiter")
+    shop.sql("create publication everything for all tables")
+    shop.open(url=shop.url.replace("postgres@", "waiter@"), publication="everything").drain()
+    shop.sql("create table u (id int); alter table u replica identity full")
+    shop.sql("insert into u values (1)")
+    assert (shop.drain(), shop.states()) == ([], [("public.u", "paused", "check")])
+    shop.sql(shop.context.tables[0].remedy)
+    assert (ids(shop.open().drain()), shop.states()) == ([1], [])
+
+
+def test_transaction_that_spans_a_tables_publication_hides_no_later_change(shop, monkeypatch):
+    """Only older servers, such as 16.8, would hide it. Others must tolerate the restart."""
+    monkeypatch.setattr(reader, "FIXED_MINOR_VERSIONS", dict.fromkeys(range(99), 99))
+    monkeypatch.setattr(reader, "RECONCILE_S", 0)
+    shop.sql("create table first (id int primary key)")
+    shop.open().drain()
+    shop.sql(TABLE)
+    with shop.connect() as slow:
+        slow.execute("insert into t values (1)")
+        records = shop.read()
+        slow.execute("insert into t values (2)")
+    records += shop.drain()
+    shop.sql("insert into t values (3)")
+    records += shop.drain()
+    assert_replays(shop, records)
+    commits = [int(json.loads(each["source"]["sequence"])[0]) for each in events(records)]
+    assert commits == sorted(commits)
+
+
+def test_upgraded_publication_keeps_a_table_with_a_generated_column_writable(shop):
+    shop.sql("create table t (id int primary key, g int generated always as (id * 2) stored)")
+    shop.sql("alter table t replica identity full; insert into t values (1)")
+    shop.open().drain()
+    if shop.sql("show server_version_num") < [("180000",)]:
+        assert shop.has_warned("changes lack the generated column public.t.g")
+    else:
+        shop.sql("alter publication streambus_shop set (publish_generated_columns = none)")
+        assert "publish_generated_columns" in shop.errors()[0].remedy
+    shop.open().sql("update t set id = 1")
+    assert ids(shop.drain()) == [1]
+
+
+def test_connection_leaves_no_setting_for_a_poolers_next_client(shop):
+    changed = "select name from pg_settings where setting <> reset_val and source = 'session'"
+    with closing(Connection(PostgresSettings(**shop.settings))) as connection:
+        assert connection.execute("show search_path") == ["pg_catalog"]
+        assert connection._connection.execute(changed).fetchall() == []
