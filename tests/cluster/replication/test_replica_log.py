@@ -183,3 +183,13 @@ def _headers_read(replica: ReplicaLog) -> list[bytes]:
 
     tree.scan = noting  # type: ignore[method-assign,assignment]  # of this one tree
     return seen
+
+
+def test_truncation_keeps_the_producers_of_deleted_batches(replica: ReplicaLog) -> None:
+    first = batch_of(producer=(7, 0, 0), leader_epoch=1)
+    replica.append_as_follower(first)
+    follow(replica, range(1, 5), 1)
+    replica.log.high_watermark = 2
+    replica.store.advance_log_start(replica.log, 2)
+    replica.truncate(3)
+    assert replica.producers.check(header_at(first)).base_offset == 0
