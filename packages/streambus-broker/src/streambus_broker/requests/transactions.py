@@ -103,7 +103,10 @@ class TransactionsApi:
         """Describe the transactions that this broker coordinates."""
         del call
         found = []
+        numbers = set(map(transaction_coordinator, request.transaction_ids or ()))
         for coordinator in await self._coordinators.all():
+            if numbers and coordinator.replica.partition not in numbers:
+                continue  # its log may be unavailable
             await coordinator.committed()
             found += coordinator.transactor.describe(request.transaction_ids)
         found.sort(key=lambda each: each.transaction_id)
