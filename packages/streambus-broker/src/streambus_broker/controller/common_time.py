@@ -136,18 +136,14 @@ class ClusterClock:
         self._jump_ms = 0  # the sum of the jumps that are not adopted yet
         self._agreed: TimeRange | None = None
         self._reports: dict[int, TimeRange] = {}
-        self._cached: tuple[int, int] | None = None  # a wall-clock time, and `latest_ms` then
+        self._cached: tuple[int, TimeRange] | None = None  # a wall-clock time, and the range then
 
     # --- decisions -----------------------------------------------------------------------------
 
     def latest_ms(self) -> int:
         """The latest plausible time: the stamp for anything that expires by its age."""
-        wall_ms, cached = self._unmocked_ms() or self._wall_ms(), self._cached
-        if cached is not None and 0 <= wall_ms - cached[0] < _CACHE_MS:
-            return cached[1] + wall_ms - cached[0]
-        latest_ms = self._plausible().latest_ms
-        self._cached = self._wall_offset_ms + self._read_at_ms, latest_ms
-        return latest_ms
+        age_ms, then = self._recent()
+        return then.latest_ms + age_ms
 
     def earliest_ms(self) -> int | None:
         """The earliest plausible time, by which data expires; None while nothing may expire."""
@@ -159,7 +155,8 @@ class ClusterClock:
 
     def now_ms(self) -> int:
         """The best estimate: the time at which a delay begins, or for reports."""
-        return self.mocked_ms() or self._plausible().time_ms
+        age_ms, then = self._recent()
+        return self.mocked_ms() or then.time_ms + age_ms
 
     def due_ms(self) -> int:
         """The time up to which delays have ended; negative until `is_checked`.
@@ -274,6 +271,15 @@ class ClusterClock:
         return TimeRange(time_ms, *received[1:]).shifted(-self._steady_ms())
 
     # --- the local clock -----------------------------------------------------------------------
+
+    def _recent(self) -> tuple[int, TimeRange]:
+        """The age of a recent result of `_plausible`, and that result; for hot paths."""
+        wall_ms, cached = self._unmocked_ms() or self._wall_ms(), self._cached
+        if cached is not None and 0 <= wall_ms - cached[0] < _CACHE_MS:
+            return wall_ms - cached[0], cached[1]
+        now = self._plausible()
+        self._cached = self._wall_offset_ms + self._read_at_ms, now
+        return 0, now
 
     def _plausible(self) -> TimeRange:
         """The cluster's range, widened by the local one unless other hosts contradict that."""
