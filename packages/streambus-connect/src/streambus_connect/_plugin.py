@@ -168,6 +168,7 @@ class Context:
         last_records: Reads the last record of each partition of a topic, to verify a position
             that another program has left.
         tables: The tables that differ from their source now, errors first.
+        absent_rows: By topic, the rows that a sink could not create from an incomplete change.
     """
 
     name: str
@@ -178,6 +179,7 @@ class Context:
     warnings: list[str] = field(default_factory=list)
     last_records: Callable[[str], list[Record]] = lambda _: []
     tables: tuple[TableState, ...] = ()
+    absent_rows: dict[str, frozenset[int]] = field(default_factory=dict)
 
     def set_tables(self, states: Iterable[TableState]) -> None:
         """Replace ``tables``, and warn about the first ones."""
