@@ -17,8 +17,12 @@ def test_a_seed_repeats_exactly():
     assert TieredScenario(5, 1.0).run() == TieredScenario(5, 1.0).run()
 
 
-async def everything(_self, _repository, _partition_id, names, _marks):
-    return names
+async def everything(_self, repository, partition_id, _marks):
+    return await repository.names(partition_id)
+
+
+def all_batches(self, replica, _progress):
+    self._node.store.advance_log_start(replica.stored.log, replica.stored.log.high_watermark)
 
 
 def too_much(extents, expiry):
@@ -29,7 +33,7 @@ def too_much(extents, expiry):
     ("target", "bug", "finding"),
     [
         ("deletion.Deletion._unreferenced", everything, "was deleted"),
-        ("policy.CommitHistory.aged_end", lambda *_: 1 << 60, "in neither tier"),
+        ("offload.Offload._is_due", all_batches, "in neither tier"),
         ("retention.expired_end", too_much, "has lost offset"),
         ("retention.expired_end", lambda *_: 0, "total retention has stopped"),
     ],

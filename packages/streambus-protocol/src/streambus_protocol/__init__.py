@@ -303,6 +303,8 @@ from streambus_protocol._messages.status import (
 from streambus_protocol._messages.tiering import (
     TieredPartition,
     TierProgressRequest,
+    TierReplicaRequest,
+    TierReplicaResponse,
     TierRequest,
     TierResponse,
 )
@@ -664,6 +666,8 @@ __all__ = [
     "SilenceTimer",
     "SourceTopic",
     "TierProgressRequest",
+    "TierReplicaRequest",
+    "TierReplicaResponse",
     "TierRequest",
     "TierResponse",
     "TieredPartition",

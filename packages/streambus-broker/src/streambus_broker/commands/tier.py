@@ -24,12 +24,13 @@ from streambus_broker.errors import BrokerError
 from streambus_broker.objects.key_file import load_key
 from streambus_broker.objects.sealing import OWNER, DamagedObjectError, decode_object
 from streambus_broker.objects.store import open_store
+from streambus_broker.partitions.truncated_records import as_json_lines
 from streambus_broker.remote.repository import TierRepository
+from streambus_broker.remote.unexplained import unexplained_batches
 from streambus_broker.remote.verify import Verifier
-from streambus_broker.tiering.rebuild import is_unrepaired
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Awaitable, Callable, Sequence
 
     from streambus_client import TieringStatus
 
@@ -54,7 +55,8 @@ def start(
     """Set the store for topics with local retention.
 
     The brokers use the credentials in their own environment. Run the command again to resume after
-    a recovery, or to rebuild a lost manifest. Exits with 8 if records are still missing afterwards.
+    a recovery, or to rebuild a lost manifest. Exits with 8 if records are still missing afterwards,
+    or if the store holds records that the cluster lacks.
     """
     with open_admin(brokers, min(timeout_s, STORE_TIMEOUT_S)) as admin:
         admin.list_topics()  # an unreachable cluster fails sooner
@@ -62,7 +64,7 @@ def start(
         found = admin.start_tiering(expand_url(url), take_over=take_over)
     typer.echo(f"topics with local_retention_ms or local_retention_bytes now use {found.url}")
     # The problems also include completed repairs, and findings that brokers have yet to clear.
-    _exit_on(found.problems, EXIT_CHECK_FAILED if any(map(is_unrepaired, found.problems)) else 0)
+    _exit_on(found.problems, EXIT_CHECK_FAILED if found.unresolved_count else 0)
 
 
 @app.command()
@@ -107,7 +109,9 @@ def status(
         for topic, rows in sizes.items():
             typer.echo(row(topic or "(hidden)", *map(_total, zip(*rows, strict=True))))
     else:
-        write_json(asdict(found) | {"partitions": [e._asdict() for e in found.partitions]}, output)
+        fields = asdict(found) | {"partitions": [e._asdict() for e in found.partitions]}
+        del fields["unresolved_count"]  # a result of `start`
+        write_json(fields, output)
     _exit_on(found.problems, EXIT_CHECK_FAILED)
 
 
@@ -123,10 +127,7 @@ def verify(
     """Read the store from this machine; exits with 8 if something is damaged or missing."""
     found, chance = _describe(brokers, timeout_s), random.SystemRandom()
 
-    async def check() -> None:
-        repository = TierRepository(open_store(found.url, timeout_s=timeout_s), load_key(key))
-        # A wrong key, or a folder that is not mounted, must not be reported as lost records.
-        decode_object(OWNER, await repository.store.read(OWNER), repository.key)
+    async def check(repository: TierRepository) -> None:
         verifier = Verifier(repository, lambda: chance.random() < sample / 100)
         problems = [
             f"{each.topic or '(hidden)'}-{each.partition}: {problem}"
@@ -138,12 +139,45 @@ def verify(
         read = _total([verifier.read_bytes])
         typer.echo(f"{verifier.segment_count} segments, {read} read: all intact")
 
+    _read_store(found.url, key, timeout_s, check)
+
+
+@app.command()
+def export(
+    partition_id: Annotated[
+        int, typer.Argument(metavar="ID", min=0, help="The number that `tier status` names.")
+    ],
+    key: Annotated[str, typer.Option(metavar="FILE", help="The brokers' tier_key.")] = "",
+    brokers: Brokers = SERVERS,
+    timeout_s: TimeoutS = STORE_TIMEOUT_S,
+) -> None:
+    """Print stored records that the cluster lacks, for `streambus produce -i jsonl`."""
+    found = _describe(brokers, timeout_s)
+    places = {each.partition_id: (each.topic, each.partition) for each in found.partitions}
+
+    async def write(repository: TierRepository) -> None:
+        async for batch in unexplained_batches(repository, partition_id):
+            typer.echo(as_json_lines(*places.get(partition_id, ("", 0)), batch), nl=False)
+
+    _read_store(found.url, key, timeout_s, write)
+
+
+def _read_store(
+    url: str, key: str, timeout_s: float, read: Callable[[TierRepository], Awaitable[None]]
+) -> None:
+    async def run() -> None:
+        repository = TierRepository(open_store(url, timeout_s=timeout_s), load_key(key))
+        try:  # a wrong key, or a folder that is not mounted, must not be reported as lost records
+            decode_object(OWNER, await repository.store.read(OWNER), repository.key)
+        except DamagedObjectError:
+            problem = f"--key must name the brokers' tier_key, or {OWNER!r} is damaged"
+            _exit_on([problem], EXIT_FAILED)
+        await read(repository)
+
     try:
-        asyncio.run(check())
-    except DamagedObjectError:
-        _exit_on([f"--key must name the brokers' tier_key, or {OWNER!r} is damaged"], EXIT_FAILED)
+        asyncio.run(run())
     except (BrokerError, OSError) as error:
-        _exit_on([f"this machine cannot read {found.url}: {error}"], EXIT_FAILED)
+        _exit_on([f"this machine cannot read {url}: {error}"], EXIT_FAILED)
 
 
 def _describe(brokers: str, timeout_s: float) -> TieringStatus:

@@ -27,6 +27,15 @@ if TYPE_CHECKING:
 FOLDER = "cut-records"
 
 
+def as_json_lines(topic: str, partition: int, batch: memoryview) -> str:
+    """The records of a batch, as `streambus consume -o jsonl` prints them."""
+    columns = decode_columns(batch)
+    keys = columns.keys or [None] * len(columns.values)
+    rows = zip(columns.offsets, columns.timestamps_ms, keys, columns.values, strict=True)
+    records = (Record(topic, partition, *row, columns.headers(at)) for at, row in enumerate(rows))
+    return "".join(f"{record_as_json(each)}\n" for each in records)
+
+
 class TruncatedRecords:
     """Reads the records that are about to be truncated from a log, and saves them to a file.
 
@@ -102,15 +111,6 @@ class TruncatedRecords:
         log, count = self._log, 0
         for header, batch in iterate_batches(batches):
             if not header.flags & CONTROL and selects(header.base_offset):
-                columns = decode_columns(batch)
-                keys = columns.keys or [None] * header.record_count
-                rows = zip(
-                    columns.offsets, columns.timestamps_ms, keys, columns.values, strict=True
-                )
-                records = (
-                    Record(log.topic, log.partition, *row, columns.headers(index))
-                    for index, row in enumerate(rows)
-                )
-                file.append("".join(f"{record_as_json(each)}\n" for each in records).encode())
+                file.append(as_json_lines(log.topic, log.partition, batch).encode())
                 count += header.record_count
         return count

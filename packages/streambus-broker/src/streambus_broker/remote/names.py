@@ -6,12 +6,16 @@ A name is never used twice. A partition's names of one kind sort by leader epoch
 from __future__ import annotations
 
 import re
+import sys
+from itertools import pairwise
 
 from streambus_broker.objects.sealing import LOGS
 from streambus_protocol import NamedTuple
 
 SEGMENT, MANIFEST = "segment", "manifest"
 _NAME = re.compile(rf"{LOGS}/(\d+)/({SEGMENT}|{MANIFEST})-(\d+)-(\d+)-(\d+)-(\d+)(#\d+)?", re.ASCII)
+HELD = "held"
+"""The folder that lists, for each partition with a finding, its unexplained segments."""
 UNFINISHED = "unfinished"
 """The kind of a temporary file in a folder: an upload that is running, or was interrupted."""
 
@@ -51,3 +55,11 @@ def parse_name(name: str) -> ObjectName | None:
         return None
     kind = UNFINISHED if found[7] else found[2]
     return ObjectName(int(found[1]), kind, *map(int, found.group(3, 4, 5, 6)))
+
+
+def next_starts(stored: dict[str, ObjectName]) -> dict[str, int]:
+    """For each segment, the offset at which its writer went on; `sys.maxsize` for its last."""
+    places = {name: each[2:4] for name, each in stored.items() if each.kind == SEGMENT}
+    pairs = pairwise(sorted(set(places.values())))
+    following = {one: other[1] for one, other in pairs if one[0] == other[0]}
+    return {name: following.get(place, sys.maxsize) for name, place in places.items()}

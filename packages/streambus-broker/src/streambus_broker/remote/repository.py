@@ -7,6 +7,7 @@ import zlib
 from typing import TYPE_CHECKING, Any
 
 import msgpack
+from xxhash import xxh3_128_digest
 
 from streambus_broker.objects.key_file import load_key
 from streambus_broker.objects.sealing import OWNER, DamagedObjectError, ObjectBuilder, decode_object
@@ -60,8 +61,13 @@ class TierRepository:
         await self._create(name, builder.finish())
 
     async def _create(self, name: str, data: memoryview) -> None:
-        with contextlib.suppress(FileExistsError):  # names are unique, so a retry met its own write
+        try:
             await self.store.create(name, data)
+        except FileExistsError as error:  # names are unique, so a retry may have met its own write
+            with contextlib.suppress(FileNotFoundError):
+                if xxh3_128_digest(await self.store.read(name)) == xxh3_128_digest(data):
+                    return
+            raise OSError(f"the store has refused {name}: {error}") from None
 
     async def read_manifest(self, name: str) -> Manifest:
         """Read a whole manifest; the caller clips it."""

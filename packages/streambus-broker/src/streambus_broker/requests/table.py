@@ -327,12 +327,13 @@ def backup_rows(
 def tier_rows(node: Node, quorum: MetadataQuorum, tiering: TieringLoader) -> Iterable[ApiHandler]:
     """The APIs of tiered storage."""
     api = TieringApi(node, quorum, tiering)
-    progress = _as_handler(api.progress)
+    progress, replica = _as_handler(api.progress), _as_handler(api.replica)
     return (
         _client(
             ApiKey.TIER, api.handle, _OPERATE, access.tier_action, diff.tier_changed,
             shown=visibility.redact_topics("partitions"),
         ),
+        _broker(ApiKey.TIER_REPLICA, replica, _OPERATE, access.broker, _UNAUDITED),
         _broker(ApiKey.TIER_PROGRESS, progress, _OPERATE, access.broker, _UNAUDITED),
     )  # fmt: skip
 

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from streambus_broker.partitions.node import Node
     from streambus_broker.quorum.metadata import MetadataQuorum
     from streambus_broker.tiering.loader import TieringLoader
-    from streambus_protocol import TieredPartition
+    from streambus_protocol import TieredPartition, TierReplicaRequest, TierReplicaResponse
 
 _PROGRESS_TIMEOUT_S = 2.0
 _EMPTY = TierResponse(0, None, "", False, (), 0, ())
@@ -34,7 +34,7 @@ class TieringApi:
     async def handle(self, _call: Call, request: TierRequest) -> TierResponse:
         """Handle TIER: apply the action, and combine the progress of all brokers."""
         try:
-            missing = await self._apply(request)
+            warnings, unresolved_count = await self._apply(request)
         except RefusedError as error:
             return _EMPTY._replace(error=error.code, detail=error.detail)
         state = self._node.state
@@ -46,8 +46,9 @@ class TieringApi:
         partitions = sorted(led.get(each.partition_id, each) for each in await self._partitions())
         problems = (f"broker {n}: {text}" for n, one in reports.items() for text in one.problems)
         return TierResponse(
-            0, None, tier.url, tier.is_suspended, (*missing, *problems),
+            0, None, tier.url, tier.is_suspended, (*warnings, *problems),
             sum(each.reclaimable_bytes for each in reports.values()), tuple(partitions),
+            unresolved_count,
         )  # fmt: skip
 
     async def progress(self, _request: TierProgressRequest) -> TierResponse:
@@ -60,7 +61,11 @@ class TieringApi:
             partitions=tuple(each for each in await self._partitions() if each.local_bytes >= 0),
         )
 
-    async def _apply(self, request: TierRequest) -> list[str]:
+    async def replica(self, request: TierReplicaRequest) -> TierReplicaResponse:
+        """Handle TIER_REPLICA."""
+        return await self._tiering.load().replicas.serve(request)
+
+    async def _apply(self, request: TierRequest) -> tuple[list[str], int]:
         if not self._quorum.is_controller:
             detail = f"broker {self._quorum.controller} is the controller; retry there"
             raise RefusedError(ErrorCode.NOT_CONTROLLER, detail)
@@ -73,7 +78,7 @@ class TieringApi:
             raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
         if request.action == "stop" and self._node.state.tier is not None:
             await self._tiering.load().stop()
-        return []
+        return [], -1
 
     async def _discard(self, topic: str, number: int, before: int) -> None:
         """Advance a remote log's start, without the store. A repeated call changes nothing."""

@@ -37,6 +37,7 @@ def tier_conditions(
     for error in service.reader.problems() if service else ():
         is_damage = error.code == ErrorCode.CORRUPT_BATCH
         found.append(("tier_damaged" if is_damage else "tier_failing", error.detail))
+    found += [(each.code, each.detail) for each in service.findings()] if service else []
     for code, detail in dict.fromkeys(found):
         yield BrokerCondition(code, detail, (), -1)
 

@@ -51,6 +51,7 @@ class TierContext:
 
     Attributes:
         problems: The current problem of each activity.
+        repairs: The partitions that await a repair, by id, each with its known corrupt segments.
     """
 
     def __init__(self, node: Node, quorum: MetadataQuorum, environment: Environment) -> None:
@@ -59,6 +60,7 @@ class TierContext:
         self.environment = environment
         self.counters = TierCounters()
         self.problems: dict[str, str] = {}
+        self.repairs: dict[int, set[str]] = {}
         self._opened: dict[str, TierRepository] = {}
 
     @property
@@ -75,6 +77,10 @@ class TierContext:
             key_file = self.node.config.tier_key
             self._opened = {tier.url: open_repository(tier.url, key_file, self.environment)}
         return self._opened[tier.url]
+
+    def close_repository(self) -> None:
+        """Forget the store and its key."""
+        self._opened = {}
 
     def replicas(self) -> list[Replica]:
         """This broker's replicas of tiered partitions."""

@@ -3,18 +3,18 @@
 Once per ``tier_delete_delay_ms``, it stores a *mark* of all remote logs in its claim. It then
 deletes the objects that are older than the previous mark, and that neither mark references. The
 metadata refuses uploads from before that mark, so no deleted object can be committed later. The
-mark is in the store, so a new controller continues the delay of its predecessor.
+mark is in the store, so a new controller continues the delay of its predecessor. `audit` decides
+which of these objects may go.
 """
 
 from __future__ import annotations
 
 import math
-from itertools import groupby
 from typing import TYPE_CHECKING
 
 from streambus_broker.controller.commands import ClaimTier
-from streambus_broker.objects.sealing import LOGS
-from streambus_broker.remote.names import parse_name
+from streambus_broker.objects.deletion import delete_each
+from streambus_broker.tiering.audit import Audit, referenced
 from streambus_broker.tiering.context import OBJECT_ERRORS, STORE_ERRORS
 from streambus_broker.tiering.ownership import (
     CLAIM_SHIFT,
@@ -30,7 +30,6 @@ if TYPE_CHECKING:
     from streambus_broker.tiering.context import TierContext
     from streambus_broker.tiering.ownership import Mark, Ownership
 
-_PAGE_NAMES = 10_000
 _RENEW_S = 120.0
 """The interval between claims: a copy should see one before its first local deletion."""
 
@@ -38,20 +37,25 @@ _RENEW_S = 120.0
 class Deletion:
     """The controller's job: claim the store, and delete unreferenced objects."""
 
-    def __init__(self, context: TierContext, ownership: Ownership) -> None:
+    def __init__(self, context: TierContext, ownership: Ownership, audit: Audit) -> None:
+        self._audit = audit
         self._context = context
         self._node = context.node
         self._ownership = ownership
         self._renewed_s = -math.inf
         self._claim = -1  # the number of this broker's last claim
         self._marks: tuple[Mark, Mark] | None = None  # those of an unfinished pass
-        self._after = ""  # the last name that this pass has handled
+        self._left: list[int] | None = None  # the partitions that it has yet to visit
+        self._failed: dict[int, tuple[tuple[Mark, ...], str]] = {}  # the marks, and the error
 
     async def run(self) -> None:
         """Check the claim, and begin or continue a deletion pass if one is due."""
         context, tier, problem = self._context, self._context.active_tier, None
         if tier is None or not context.quorum.is_controller:
             context.report("owner", None)
+            self._failed = {}
+            if self._node.state.tier is None or not context.quorum.is_controller:
+                self._audit.held, self._claim = {}, -1
         else:
             try:
                 with context.retried_later():
@@ -61,6 +65,7 @@ class Deletion:
             except STORE_ERRORS as error:
                 problem = f"the store cannot be used: {error}"
         context.report("store", problem)
+        context.report("deletion", next((error for _, error in self._failed.values()), None))
 
     async def _hold_claim(self, repository: TierRepository, tier: TierRecord) -> bool:
         """Renew the claim if that is due; return whether this broker may delete."""
@@ -79,6 +84,8 @@ class Deletion:
         context.report("owner", None)
         if self._claim != tier.claim:  # another controller or `tier start` came between
             self._marks, self._renewed_s = None, -math.inf
+            self._failed = {}
+            await self._audit.load_held(repository)
         now_ms, old = node.time.earliest_ms(), last.mark
         mark_ms = node.time.latest_ms()
         if old is not None and old.time_ms > mark_ms + node.config.tier_delete_delay_ms:
@@ -90,53 +97,58 @@ class Deletion:
             new = await self._ownership.renew(tier, names, last, mark_ms if is_due else None)
             self._claim, self._renewed_s = tier.claim + 1, node.steady_s()
             if is_due and old and new:
-                self._marks, self._after = (old, new), ""
+                self._marks, self._left = (old, new), None
         return True
 
     async def _delete_unreferenced(self, repository: TierRepository) -> None:
-        while (marks := self._marks) is not None:
-            names = await repository.store.names(LOGS, self._after, _PAGE_NAMES)
-            candidates = (
-                (parts.partition_id, name)
-                for name in names
-                if (parts := parse_name(name))
-                and parts.token >> CLAIM_SHIFT < marks[0].claim
-                and parts.created_ms < marks[0].time_ms
-                and self._node.state.cluster.has_allocated(parts.partition_id)
-            )
-            for partition_id, group in groupby(candidates, lambda each: each[0]):
-                old = [name for _, name in group]
-                unused = await self._unreferenced(repository, partition_id, old, marks)
-                tier = self._context.active_tier
-                if tier is None or tier.claim != self._claim:
-                    return
-                await repository.store.delete(unused)
-                self._context.counters.deleted_objects += len(unused)
-                self._after = old[-1]
-            if len(names) < _PAGE_NAMES:
-                self._marks = None
-            else:
-                self._after = names[-1]
+        """Continue the pass; then visit the held partitions, and those that have failed before."""
+        again = sorted({*self._audit.held, *self._failed})
+        if self._marks is not None:
+            if self._left is None:
+                self._left = await self._audit.partition_ids(repository)
+            while self._left and self._is_claimed():
+                await self._visit(repository, self._left[-1], self._marks)
+                self._left.pop()
+            self._marks = None
+        for partition_id in again:
+            marks = self._failed[partition_id][0] if partition_id in self._failed else ()
+            await self._visit(repository, partition_id, marks)
+
+    def _is_claimed(self) -> bool:
+        tier = self._context.active_tier
+        return tier is not None and tier.claim == self._claim
+
+    async def _visit(
+        self, repository: TierRepository, partition_id: int, marks: tuple[Mark, ...]
+    ) -> None:
+        """Review a partition, and delete its objects if there are marks; note a failure."""
+        try:
+            names = await self._unreferenced(repository, partition_id, marks)
+            if self._is_claimed():
+                for failure in (await delete_each(repository.store, names)).values():
+                    raise failure
+                self._context.counters.deleted_objects += len(names)
+        except STORE_ERRORS as error:
+            await self._ownership.checked_repository(again=True)  # an outage ends the run
+            self._failed[partition_id] = marks, f"expired objects are not deleted: {error}"
+        else:
+            self._failed.pop(partition_id, None)
 
     async def _unreferenced(
-        self,
-        repository: TierRepository,
-        partition_id: int,
-        names: list[str],
-        marks: tuple[Mark, Mark],
+        self, repository: TierRepository, partition_id: int, marks: tuple[Mark, ...]
     ) -> list[str]:
-        """Select the unreferenced names; none if a manifest is lost, since a repair needs them."""
-        pointers = [each.pointers.get(str(partition_id)) for each in marks]
-        pointers.append(self._node.state.remote_logs.get(partition_id))
-        unused = set(names)
+        """Select the objects that the audit releases, and whose delay has passed."""
+        unused = {
+            name
+            for name, parts in (await self._audit.review(partition_id)).items()
+            if marks
+            and parts.token >> CLAIM_SHIFT < marks[0].claim
+            and parts.created_ms < marks[0].time_ms
+        }
+        pointers = (each.pointers.get(str(partition_id)) for each in marks if unused)
         try:
             for name, start, end in sorted({tuple(each[:3]) for each in pointers if each}):
-                manifest = (await repository.read_manifest(name)).clipped(start, end)
-                unused -= {name, *(each.name for each in manifest.older)}
-                async for segment in repository.segments(manifest):
-                    unused.discard(segment.name)
-        except OBJECT_ERRORS as error:
-            event = f"the objects of a partition are kept, because a manifest is lost: {error}"
-            self._node.cluster_logger.error("tier", event, category="storage")
-            return []
+                unused -= (await referenced(repository, name, start, end))[0]
+        except OBJECT_ERRORS:
+            return []  # a later pass has marks from after the repair
         return sorted(unused)

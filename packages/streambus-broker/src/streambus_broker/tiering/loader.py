@@ -37,6 +37,8 @@ class TieringLoader:
 
     def on_metadata(self, _changes: MetadataDelta | None) -> None:
         """Activate the service once the metadata names a store."""
+        if self._node.state.tier is None and self.service is not None:
+            self.service.on_stopped()
         if self._node.state.tier is not None and self._node.store.remote is None:
             self.load().activate()
 

@@ -29,15 +29,16 @@ from streambus_broker.controller.tiering import (
     owner_of,
 )
 from streambus_broker.errors import BackupError
+from streambus_broker.objects.key_file import load_key
 from streambus_broker.objects.sealing import OWNER, DamagedObjectError, ObjectBuilder, decode_object
 from streambus_broker.remote.manifest import FORMAT_VERSION
+from streambus_broker.remote.repository import TierRepository
 from streambus_protocol import NamedTuple
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from streambus_broker.controller.records import TierRecord
-    from streambus_broker.remote.repository import TierRepository
     from streambus_broker.tiering.context import TierContext
 
 CLAIM_SHIFT = 64
@@ -51,6 +52,7 @@ _CLAIMS = "claims"
 _CLAIM_NAME = re.compile(rf"{_CLAIMS}/[0-9]{{12}}")
 _CLAIMS_KEPT = 4
 _TOKEN_BYTES = 8
+_RECHECK_S = 30.0
 
 
 class Mark(NamedTuple):
@@ -88,6 +90,7 @@ class Ownership:
         self._context = context
         self._node = context.node
         self._checked: TierRepository | None = None
+        self._checked_s = 0.0
 
     @cached_property
     def location(self) -> bytes:
@@ -120,12 +123,17 @@ class Ownership:
                 await self._context.quorum.propose(NoteLocation(node_id, self.location))
 
     async def checked_repository(self, *, again: bool = False) -> TierRepository:
-        """Return the store, once this broker has seen that it has the right one, and its key."""
-        repository = self._context.repository()
-        if again or repository is not self._checked:
-            if not await self._has_owner(repository):
+        """Return the store, if its owner was recently read with the key that is now in the file.
+
+        A key that is only in memory would be lost in a restart, together with all that it sealed.
+        """
+        repository, now_s = self._context.repository(), self._node.steady_s()
+        key, is_old = load_key(self._node.config.tier_key), now_s > self._checked_s + _RECHECK_S
+        if again or is_old or repository is not self._checked or key != repository.key:
+            self._checked = None
+            if not await self._has_owner(TierRepository(repository.store, key)):
                 raise BackupError("the store", f"has no object {OWNER!r}", _MOUNT)
-            self._checked = repository
+            repository.key, self._checked, self._checked_s = key, repository, now_s
         return repository
 
     @property
@@ -225,6 +233,15 @@ async def read_claim(repository: TierRepository, name: str) -> Claim:
     except DamagedObjectError as exc:
         raise BackupError(name, exc.problem, TAKE_OVER) from exc
     return Claim(found["token"], found["locations"], found["mark"] and Mark(*found["mark"]))
+
+
+async def marked_starts(repository: TierRepository) -> dict[int, int]:
+    """The start offsets in the newest readable mark, by partition id."""
+    for name in reversed(await claim_names(repository)):
+        with contextlib.suppress(BackupError, FileNotFoundError):
+            if mark := (await read_claim(repository, name)).mark:
+                return {int(key): pointer[1] for key, pointer in mark.pointers.items()}
+    return {}
 
 
 async def _write_claim(repository: TierRepository, names: list[str], claim: Claim) -> None:

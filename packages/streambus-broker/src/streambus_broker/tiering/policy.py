@@ -1,16 +1,62 @@
-"""The retention decisions of tiered storage. Pure."""
+"""The retention and deletion decisions of tiered storage. Pure."""
 
 from __future__ import annotations
 
+import sys
 from collections import deque
+from enum import Enum, auto
 from typing import TYPE_CHECKING
 
 from streambus_broker.log.retention import Expiry
+from streambus_protocol import NamedTuple
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from streambus_broker.remote.manifest import Extent
+
+
+class Verdict(Enum):
+    """The fate of one copy of some records. `DAMAGED` and `UNEXPLAINED` keep it, and report why."""
+
+    DELETE = auto()
+    KEEP = auto()
+    DAMAGED = auto()
+    UNEXPLAINED = auto()
+
+
+class Evidence(NamedTuple):
+    """The facts about one copy of some records: local batches, or an unreferenced segment.
+
+    Attributes:
+        is_owner: Whether this broker belongs to the store's owner, and its key file fits the store.
+        is_damaged: Whether an object that should hold the other copy is missing or corrupt.
+        released_to: The user's retention or command has deleted the records before this offset.
+        copied_to: The records before this offset were just read back from the remote log.
+        known_to: The partition's log lacks the copy's records from this offset on.
+    """
+
+    is_owner: bool
+    is_damaged: bool = False
+    released_to: int = 0
+    copied_to: int = 0
+    known_to: int = sys.maxsize
+
+
+def judge(end_offset: int, evidence: Evidence) -> Verdict:
+    """Decide on a copy that ends at an offset. It goes only if released, or if there is another."""
+    if not evidence.is_owner:
+        return Verdict.KEEP
+    if evidence.is_damaged:
+        return Verdict.DAMAGED
+    if end_offset <= max(evidence.released_to, evidence.copied_to):
+        return Verdict.DELETE
+    return Verdict.UNEXPLAINED if end_offset > evidence.known_to else Verdict.KEEP
+
+
+def replaced_from(epoch: int, starts: Iterable[tuple[int, int]], end_offset: int) -> int:
+    """The offset from which later leaders, given with their first offsets, replaced an epoch."""
+    return min([end_offset, *(offset for later, offset in starts if later > epoch)])
 
 
 def expiry_of(age_ms_max: int, bytes_max: int, now_ms: int | None, size_bytes: int) -> Expiry:
@@ -27,7 +73,7 @@ def expired_end(extents: Iterable[Extent], expiry: Expiry) -> int:
     for each in extents:
         size_bytes += each.size_bytes
         is_old = before_ms is not None and each.max_timestamp_ms < before_ms
-        if not is_old and size_bytes > (excess_bytes or 0):
+        if not is_old and (excess_bytes is None or size_bytes > excess_bytes):
             break
         end = each.end_offset
     return end

@@ -1,8 +1,8 @@
-"""Rebuilds lost manifests from the segments in the store, for `tier start`.
+"""Rebuilds lost manifests from the segments in the store.
 
 After `streambus recover`, a pointer may also name objects that the former cluster has deleted.
 A rebuild never moves the remote end. A missing range stays in the manifest, so that readers get an
-error instead of a gap. Only a suspended cluster drops a leading one, which has expired meanwhile.
+error instead of a gap. It is dropped only if the former cluster's mark shows that it has expired.
 """
 
 from __future__ import annotations
@@ -13,16 +13,18 @@ from typing import TYPE_CHECKING
 from streambus_broker.controller.commands import SetRemoteLogs
 from streambus_broker.controller.tiering import REPAIR_EPOCH
 from streambus_broker.remote.manifest import SEGMENTS_MAX, Extent, Manifest, clip
-from streambus_broker.remote.names import MANIFEST, SEGMENT, parse_name, partition_folder
+from streambus_broker.remote.names import MANIFEST, next_starts, parse_name, partition_folder
 from streambus_broker.tiering.context import OBJECT_ERRORS
 from streambus_broker.tiering.ownership import CLAIM_SHIFT
+from streambus_broker.tiering.policy import replaced_from
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Container, Iterable, Sequence
 
-    from streambus_broker.controller.records import RemoteLog, TierRecord
+    from streambus_broker.controller.records import RemoteLog
     from streambus_broker.remote.names import ObjectName
     from streambus_broker.tiering.context import TierContext
+    from streambus_broker.tiering.replicas import Partition, Replicas
 
 _MISSING = (
     "are missing from the store; put the objects back and repeat this command, or give up the"
@@ -31,42 +33,51 @@ _MISSING = (
 _CHANGED = "changed during its rebuild; try again"
 
 
-async def rebuild(context: TierContext, tier: TierRecord) -> list[str]:
-    """Repair the remote logs whose objects are lost; return warnings for the operator.
+async def rebuild(
+    context: TierContext, replicas: Replicas, partition: Partition, expired_to: int = 0
+) -> tuple[list[str], list[str]]:
+    """Repair a remote log for `tier start`; describe what was done, and what is still wrong.
 
     Raises:
         OSError, RefusedError, UncertainError: The call can be repeated.
     """
-    state, warnings = context.node.state, []
-    for topic in list(state.topics.values()):
-        for number, record in enumerate(topic.partitions):
-            if (before := state.remote_logs.get(record.partition_id)) is None:
-                continue
-            cuts: list[tuple[int, int]] = [*state.truncations.get(record.partition_id, ())]
-            if topic.copy and (cut := topic.copy.cuts.get(number)):
-                cuts.append((cut.first_epoch, cut.offset))
-            after, missing = await _Rebuild(context, tier, before).run(cuts)
-            if after != before:
-                change = topic.name, number, record.partition_id, REPAIR_EPOCH, before, after
-                stale = await context.quorum.propose(SetRemoteLogs(tier.claim, (change,)))
-                outcome = _CHANGED if stale else "was rebuilt"
-                offsets = f"offsets {after.start_offset} to {after.end_offset - 1}"
-                warnings.append(f"{topic.name}[{number}]: the manifest of {offsets} {outcome}")
-            if after.start_offset > before.start_offset:
-                offsets = f"offsets {before.start_offset} to {after.start_offset - 1}"
-                warnings.append(f"{topic.name}[{number}]: {offsets} are no longer in the store")
-                # The client may give up, and a repeated command cannot report this again.
-                context.node.cluster_logger.warning("tier", warnings[-1], category="storage")
-            warnings += (
-                f"{topic.name}[{number}]: offsets {low} to {end - 1} {_MISSING}"
-                for low, end in missing
-            )
-    return warnings
+    state, done = context.node.state, []
+    before = state.remote_logs.get(partition.record.partition_id)
+    if state.tier is None or before is None:
+        return [], []
+    work = Rebuild(context, state.tier.claim, partition, before)
+    if await work.is_intact():
+        return [], []
+    log = await replicas.ask_leader(partition)
+    segments = await work.survey(log.epochs if log else ())
+    found = [each for each in segments if each.name in work.stored]
+    start = min(expired_to, found[0].start_offset if found else before.end_offset)
+    segments = list(clip(segments, start, before.end_offset))
+    gaps = _gaps(found, max(start, before.start_offset), before.end_offset)
+    wrong = [f"{partition}: offsets {low} to {end - 1} {_MISSING}" for low, end in gaps]
+    if segments != work.listed and (found or start > before.start_offset):
+        offsets = f"offsets {max(start, before.start_offset)} to {before.end_offset - 1}"
+        if not await work.commit(segments):
+            return [], [*wrong, f"{partition}: the manifest of {offsets} {_CHANGED}"]
+        done += [f"{partition}: the manifest of {offsets} was rebuilt"] if segments else []
+    if start > before.start_offset:
+        offsets = f"offsets {before.start_offset} to {start - 1}"
+        done.append(f"{partition}: {offsets} are no longer in the store: they had expired")
+        # The client may give up, and a repeated command cannot report this again.
+        context.node.cluster_logger.warning("tier", done[-1], category="storage")
+    return done, wrong
 
 
-def is_unrepaired(warning: str) -> bool:
-    """Whether a warning of `rebuild` names records that readers still stop at."""
-    return warning.endswith((_MISSING, _CHANGED))
+def _gaps(extents: Sequence[Extent], start: int, end: int) -> list[tuple[int, int]]:
+    ends = start, *(each.end_offset for each in extents)
+    starts = *(each.start_offset for each in extents), end
+    return [(low, high) for low, high in zip(ends, starts, strict=True) if low < high]
+
+
+def _filled(extents: list[Extent], others: Sequence[Extent], remote: RemoteLog) -> list[Extent]:
+    gaps = _gaps(extents, remote.start_offset, remote.end_offset)
+    added = (each for gap in gaps for each in clip(others, *gap))
+    return sorted([*extents, *added], key=lambda each: each.start_offset)
 
 
 def chain(segments: Iterable[tuple[int, Extent]]) -> list[Extent]:
@@ -87,99 +98,107 @@ def chain(segments: Iterable[tuple[int, Extent]]) -> list[Extent]:
     return chosen
 
 
-class _Rebuild:
-    """The rebuild of one remote log."""
+class Rebuild:
+    """The rebuild of one remote log: call `is_intact`, `survey` and `commit`, in this order.
 
-    def __init__(self, context: TierContext, tier: TierRecord, remote: RemoteLog) -> None:
+    Attributes:
+        stored: The partition's objects, by name.
+        listed: The segments in the readable parts of the present manifest.
+    """
+
+    def __init__(
+        self, context: TierContext, claim: int, partition: Partition, remote: RemoteLog
+    ) -> None:
         name = parse_name(remote.manifest)
         assert name is not None
-        self._node, self._repository = context.node, context.repository()
-        self._tier, self._remote, self._name = tier, remote, name
-        self._listed: dict[str, Extent] = {}  # by a readable manifest, which saves their download
+        self.stored: dict[str, ObjectName] = {}
+        self.listed: list[Extent] = []
+        self._node, self._quorum = context.node, context.quorum
+        self._repository, self._partition = context.repository(), partition
+        self._claim, self._remote, self._name = claim, remote, name
+        self._known: dict[str, Extent] = {}  # from a readable manifest, which saves their download
         self._epochs: tuple[tuple[int, int], ...] = ()
 
-    async def run(self, cuts: list[tuple[int, int]]) -> tuple[RemoteLog, list[tuple[int, int]]]:
-        """Store a new manifest if that helps; return the remote log and its missing ranges.
+    async def is_intact(self, corrupt: Container[str] = ()) -> bool:
+        """Whether all objects are there; those that are known to be corrupt count as missing."""
+        remote, names = self._remote, await self._repository.names(self._name.partition_id)
+        self.stored = {e: parts for e in names if e not in corrupt and (parts := parse_name(e))}
+        self.listed = await self._read_manifest(remote.manifest)
+        return not _gaps(self._present(), remote.start_offset, remote.end_offset)
 
-        ``cuts`` has the first leader epoch and the offset of each truncation.
-        """
-        remote, folder = self._remote, partition_folder(self._name.partition_id)
-        names = await self._repository.names(self._name.partition_id)
-        stored = {name: parts for name in names if (parts := parse_name(name))}
-        is_readable = await self._read_manifest(remote.manifest)
-        if is_readable and self._listed.keys() <= stored.keys():
-            return remote, []
-        for name, parts in reversed(stored.items()):
-            if parts.kind == MANIFEST and not self._listed:
+    def _present(self) -> list[Extent]:
+        return [each for each in self.listed if each.name in self.stored]
+
+    async def survey(self, epochs: Iterable[tuple[int, int]]) -> list[Extent]:
+        """Cover the remote log with segments, stored ones if possible, given a replica's epochs."""
+        remote, key = self._remote, self._name.partition_id
+        for name, parts in reversed(self.stored.items()):
+            if parts.kind == MANIFEST and not self._known:
                 await self._read_manifest(name)
-        if not (found := await self._find_segments(stored, cuts)):  # perhaps it is not mounted
-            return remote, [(remote.start_offset, remote.end_offset)]
-        start = found[0].start_offset if self._tier.is_suspended else remote.start_offset
-        ends = start, *(each.end_offset for each in found)
-        starts = *(each.start_offset for each in found), remote.end_offset
-        missing = [(low, end) for low, end in zip(ends, starts, strict=True) if low < end]
-        if is_readable and start == remote.start_offset and set(found) <= {*self._listed.values()}:
-            return remote, missing
-        lost = (
+        cuts = *self._node.state.truncations.get(key, ()), *self._partition.link_cuts()
+        found = await self._find_segments([*cuts, *epochs, *self._epochs])
+        segments = _filled(_filled(self._present(), found, remote), self.listed, remote)
+        folder = partition_folder(key)
+        lost = [
             Extent(f"{folder}/lost-{low}-{end}", low, end, 0, remote.max_timestamp_ms, 0, 0, 1)
-            for low, end in missing
-        )
-        segments = sorted([*found, *lost], key=lambda each: each.start_offset)
-        name = await self._write(segments, await self._find_epochs(found))
-        size_bytes = sum(each.size_bytes for each in found)
-        return remote._replace(manifest=name, start_offset=start, size_bytes=size_bytes), missing
+            for low, end in _gaps(segments, remote.start_offset, remote.end_offset)
+        ]
+        return _filled(segments, lost, remote)
 
-    async def _read_manifest(self, name: str) -> bool:
-        """Note the segments and epochs of a manifest; return whether all its parts are readable."""
+    async def commit(self, segments: list[Extent]) -> bool:
+        """Make these segments the remote log; return False if it has changed meanwhile."""
+        (topic, number), after = self._partition, None
+        if segments:
+            after = self._remote._replace(
+                manifest=await self._write(segments, await self._find_epochs(segments)),
+                start_offset=segments[0].start_offset,
+                size_bytes=sum(each.size_bytes for each in segments),
+            )
+        change = topic.name, number, self._name.partition_id, REPAIR_EPOCH, self._remote, after
+        return not await self._quorum.propose(SetRemoteLogs(self._claim, (change,)))
+
+    async def _read_manifest(self, name: str) -> list[Extent]:
+        """Note the segments and epochs in the readable parts of a manifest; return the segments."""
         try:
             manifest = await self._repository.read_manifest(name)
             manifest = manifest.clipped(self._remote.start_offset, self._remote.end_offset)
         except OBJECT_ERRORS:
-            return False
-        self._epochs, is_complete = manifest.epochs, True
-        self._listed |= {each.name: each for each in manifest.segments}
+            return []
+        segments: list[Extent] = []
         for older in manifest.older:
-            try:
-                async for each in self._repository.segments(Manifest(older=(older,))):
-                    self._listed[each.name] = each
-            except OBJECT_ERRORS:
-                is_complete = False
-        return is_complete
+            with contextlib.suppress(*OBJECT_ERRORS):
+                segments += [e async for e in self._repository.segments(Manifest(older=(older,)))]
+        segments += manifest.segments
+        self._epochs, self._known = manifest.epochs, {each.name: each for each in segments}
+        return segments
 
-    async def _find_segments(
-        self, stored: dict[str, ObjectName], cuts: list[tuple[int, int]]
-    ) -> tuple[Extent, ...]:
-        """The stored segments of the remote log; those that no manifest lists are downloaded."""
-        start, end, found = self._remote.start_offset, self._remote.end_offset, []
-        starts = [*cuts, *self._epochs]
-        first = next(
-            (name for name, each in self._listed.items() if each.start_offset == start), ""
-        )
-        for name, parts in stored.items():
-            is_later = parts.offset >= end or parts.leader_epoch > self._name.leader_epoch
-            if parts.kind == SEGMENT and name >= first and not is_later:
+    async def _find_segments(self, starts: list[tuple[int, int]]) -> list[Extent]:
+        """The segments that may fill gaps; those that no manifest lists are downloaded."""
+        remote, present, found = self._remote, self._present(), []
+        gaps = _gaps(present, remote.start_offset, remote.end_offset)
+        used = {each.name for each in present}
+        for name, bound in next_starts(self.stored).items():
+            epoch, start = self.stored[name].leader_epoch, self.stored[name].offset
+            end = replaced_from(epoch, starts, remote.end_offset)
+            is_needed = any(max(low, start) < min(high, bound, end) for low, high in gaps)
+            if is_needed and name not in used and epoch <= self._name.leader_epoch:
                 with contextlib.suppress(*OBJECT_ERRORS):
-                    segment = self._listed.get(name) or await self._repository.describe_segment(
-                        name
-                    )
-                    # Later leaders have replaced the writer's records from their first offsets on.
-                    later = (offset for epoch, offset in starts if epoch > parts.leader_epoch)
-                    if valid := clip([segment], 0, min(later, default=end)):
-                        found.append((parts.leader_epoch, valid[0]))
-        return clip(chain(found), start, end)
+                    whole = self._known.get(name) or await self._repository.describe_segment(name)
+                    found += [(epoch, each) for each in clip([whole], 0, end)]
+        return chain(found)
 
-    async def _find_epochs(self, segments: tuple[Extent, ...]) -> list[tuple[int, int]]:
+    async def _find_epochs(self, segments: list[Extent]) -> list[tuple[int, int]]:
         """The leader epochs, from the manifest and from the batches that it does not cover."""
-        covered = max(
-            (each.end_offset for each in segments if each.name in self._listed), default=0
-        )
+        known = (each.end_offset for each in segments if each.name in self._known)
+        covered = self._remote.end_offset if self.listed else max(known, default=0)
         starts = {epoch: start for epoch, start in self._epochs if start < covered}
-        for segment in clip(segments, covered, self._remote.end_offset):
+        for segment in (each for each in segments if each.name not in self._known):
             with contextlib.suppress(*OBJECT_ERRORS):  # readers and `tier verify` report it
                 for part in await self._repository.read_index(segment):
                     chunk = await self._repository.read_chunk(part)
                     for header, _, _ in chunk.scan(part.start_offset, part.end_offset):
-                        starts.setdefault(header.leader_epoch, header.base_offset)
+                        epoch, offset = header.leader_epoch, header.base_offset
+                        starts[epoch] = min(offset, starts.get(epoch, offset))
         return sorted(starts.items())
 
     async def _write(self, segments: list[Extent], epochs: list[tuple[int, int]]) -> str:
@@ -188,7 +207,7 @@ class _Rebuild:
         for segment in segments:
             manifest = manifest.extended(name, segment, epochs)
             if len(manifest.segments) == SEGMENTS_MAX or segment is segments[-1]:
-                token = self._tier.claim << CLAIM_SHIFT | node.random.getrandbits(CLAIM_SHIFT)
+                token = self._claim << CLAIM_SHIFT | node.random.getrandbits(CLAIM_SHIFT)
                 parts = self._name._replace(created_ms=node.time.latest_ms(), token=token)
                 name = str(parts._replace(offset=segment.end_offset))
                 await self._repository.write_manifest(name, manifest)

@@ -1,7 +1,7 @@
-"""Local and total retention of tiered partitions.
+"""Total retention of tiered partitions; `offload` applies local retention.
 
-Each replica applies local retention by itself. Only the leader applies total retention, and deletes
-as DeleteRecords does: the followers adopt the new start, and `upload` commits it to the metadata.
+Only the leader applies it, and deletes as DeleteRecords does: the followers adopt the new start,
+and `upload` commits it to the metadata.
 """
 
 from __future__ import annotations
@@ -11,10 +11,9 @@ from typing import TYPE_CHECKING
 
 from streambus_broker.log.retention import Expiry
 from streambus_broker.partitions.delete_records import shorten
-from streambus_broker.partitions.remote_end import continues_remote
 from streambus_broker.remote.manifest import clip
 from streambus_broker.tiering.context import STORE_ERRORS
-from streambus_broker.tiering.policy import CommitHistory, expired_end, expiry_of
+from streambus_broker.tiering.policy import expired_end, expiry_of
 
 if TYPE_CHECKING:
     from streambus_broker.controller.records import RemoteLog
@@ -24,7 +23,6 @@ if TYPE_CHECKING:
     from streambus_broker.remote.manifest import Extent
     from streambus_broker.remote.repository import TierRepository
     from streambus_broker.tiering.context import TierContext
-    from streambus_broker.tiering.ownership import Ownership
 
 
 def wanted_local_start(node: Node, log: PartitionLog) -> int:
@@ -47,43 +45,22 @@ async def extents_from(repository: TierRepository, remote: RemoteLog, start: int
 class Retention:
     """The retention jobs. Only `expire_segments` waits for the store."""
 
-    def __init__(self, context: TierContext, ownership: Ownership) -> None:
-        self._ownership = ownership
+    def __init__(self, context: TierContext) -> None:
         self._context = context
         self._node = context.node
-        self._histories: dict[Replica, CommitHistory] = {}
         self._oldest: dict[Replica, Extent] = {}  # saves a download while nothing has expired
 
     async def trim_disks(self) -> float:
-        """Delete the local batches past their local or total retention; return the pause."""
+        """Delete the local batches past their total retention; return the pause."""
         node, context = self._node, self._context
         replicas = context.replicas()
         node.store.tree.set_short_lived(each.stored.log.prefix for each in replicas)
-        self._histories = {each: self._histories.get(each) or CommitHistory() for each in replicas}
         for replica in replicas:
             with context.retried_later():
                 if replica.leading is not None:
                     self._expire_without_store(replica.stored.log)
-                if node.replicas.get(replica.partition_id) is replica:
-                    self._delete_uploaded(replica)
             await asyncio.sleep(0)
         return context.rest_s()
-
-    def _delete_uploaded(self, replica: Replica) -> None:
-        node, log = self._node, replica.stored.log
-        remote = log.remote
-        if remote is None or not self._ownership.is_confirmed(self._context.active_tier):
-            return
-        delay_s = node.config.tier_local_delay_ms / 1000
-        end = self._histories[replica].aged_end(remote.end_offset, node.steady_s(), delay_s)
-        if remote.local_epoch >= 0 or end <= log.local_start_offset:
-            return
-        start = min(end, wanted_local_start(node, log))
-        if start > log.local_start_offset and continues_remote(replica.stored):
-            replica.stored.checkpoint_if_dirty()  # a restart cannot replay the deleted markers
-            before_bytes = log.size_bytes
-            node.store.advance_log_start(log, start)
-            self._context.counters.local_deleted_bytes += before_bytes - log.size_bytes
 
     def _expire_without_store(self, log: PartitionLog) -> None:
         """Apply total retention as far as the local log and the metadata show the new start."""

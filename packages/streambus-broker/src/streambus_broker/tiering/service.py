@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import os
 from functools import partial
+from itertools import groupby, islice
 from typing import TYPE_CHECKING
 
 from streambus_broker.controller.commands import SetTier
@@ -15,15 +17,20 @@ from streambus_broker.objects.store import check_separate, check_unambiguous, ch
 from streambus_broker.partitions.node import wake_fetches
 from streambus_broker.remote.reader import RemoteReader
 from streambus_broker.remote.repository import open_repository
+from streambus_broker.tiering.audit import DAMAGED, Audit, Finding
 from streambus_broker.tiering.context import STORE_ERRORS, TierContext
 from streambus_broker.tiering.deletion import Deletion
-from streambus_broker.tiering.ownership import Ownership
+from streambus_broker.tiering.offload import Offload
+from streambus_broker.tiering.ownership import Ownership, marked_starts
 from streambus_broker.tiering.rebuild import rebuild
+from streambus_broker.tiering.replicas import Replicas, partitions_by_id
 from streambus_broker.tiering.retention import Retention
 from streambus_broker.tiering.upload import Uploader, upload_start
 from streambus_protocol import ErrorCode
 
 if TYPE_CHECKING:
+    from collections.abc import Container
+
     from streambus_broker.environment import Environment
     from streambus_broker.jobs import Jobs
     from streambus_broker.log.partition import PartitionLog
@@ -33,6 +40,8 @@ if TYPE_CHECKING:
 _INTERVAL_S_MAX, _CLAIM_CHECK_S_MAX = 5.0, 60.0
 _DAMAGE_CHECK_S = 30.0
 _CATCH_UP_S = 5.0
+_REPAIR_WAIT_S, _REPAIR_POLL_S = 15.0, 0.5
+_FINDINGS_MAX = 16
 
 
 class TieringService:
@@ -42,6 +51,7 @@ class TieringService:
         counters: This broker's totals.
         problems: The current problem of each activity of this broker.
         reader: Reads remote records.
+        replicas: Serves the controller's requests about this broker's replicas.
     """
 
     def __init__(
@@ -52,6 +62,9 @@ class TieringService:
         self._jobs = jobs
         self._context = context = TierContext(node, quorum, environment)
         self._ownership = Ownership(context)
+        self.replicas = Replicas(context)
+        self._audit = Audit(context, self._ownership, self.replicas)
+        self._offload = Offload(context, self._ownership)
         self._starting = asyncio.Lock()
         self.counters, self.problems = context.counters, context.problems
         self.reader = RemoteReader(
@@ -66,29 +79,49 @@ class TieringService:
         context, jobs, ownership = self._context, self._jobs, self._ownership
         self._node.store.remote = self.reader
         check_s = self._node.config.retention_check_ms / 1000
-        retention = Retention(context, ownership)
+        retention = Retention(context)
         interval_s = min(check_s, _INTERVAL_S_MAX)
         jobs.every(interval_s, "tier_upload", Uploader(context, ownership).run)
         jobs.every(interval_s, "tier_local_retention", retention.trim_disks)
-        recheck = partial(self.reader.recheck_damage, self._node.logs)
-        jobs.every(_DAMAGE_CHECK_S, "tier_damage", recheck)
+        jobs.every(interval_s, "tier_offload", self._offload.run)
+        jobs.every(_DAMAGE_CHECK_S, "tier_damage", self._recheck_reads)
         jobs.every(check_s, "tier_retention", retention.expire_segments)
         jobs.every(interval_s, "tier_location", ownership.note_location)
-        jobs.every(
-            min(check_s, _CLAIM_CHECK_S_MAX), "tier_deletion", Deletion(context, ownership).run
-        )
+        deletion = Deletion(context, ownership, self._audit)
+        jobs.every(min(check_s, _CLAIM_CHECK_S_MAX), "tier_deletion", deletion.run)
+
+    def on_stopped(self) -> None:
+        """Forget the store: the next one may have the same URL, and another key."""
+        self._context.close_repository()
+
+    async def _recheck_reads(self) -> None:
+        if self.reader.problems():
+            with contextlib.suppress(*STORE_ERRORS):  # this adopts a corrected key file
+                await self._ownership.checked_repository()
+        await self.reader.recheck_damage(self._node.logs)
+
+    def findings(self) -> list[Finding]:
+        """The first few reasons of each kind for which this broker withholds deletions."""
+        found = [Finding(DAMAGED, each) for each in self._offload.damage()]
+        found += filter(None, self._audit.held.values())
+        by_code = groupby(sorted(found), lambda each: each.code)
+        return [each for _, group in by_code for each in islice(group, _FINDINGS_MAX)]
 
     def backlog_bytes(self, log: PartitionLog) -> int:
         """The bytes of a log that have yet to be uploaded; raises `StorageError`."""
         return self._node.store.bytes_from(log, upload_start(log)) if log.settings.is_tiered else 0
 
-    async def start(self, url: str, *, take_over: bool = False) -> list[str]:
-        """Start or resume tiered storage; return warnings for the operator.
+    async def start(self, url: str, *, take_over: bool = False) -> tuple[list[str], int]:
+        """Start or resume tiered storage.
 
         Args:
             url: The folder or bucket.
             take_over: Claim the store even if another copy of this cluster may need it, or if it
                 has lost all its objects.
+
+        Returns:
+            Warnings for the operator, and the number of partitions with missing or unexplained
+            records.
 
         Raises:
             RefusedError: The store cannot be used, or records are only in another store.
@@ -108,18 +141,56 @@ class TieringService:
         if backup := self._node.state.backup:
             check_separate(url, backup.url, "the backup")
 
-    async def _start(self, url: str, take_over: bool) -> list[str]:
+    async def _start(self, url: str, take_over: bool) -> tuple[list[str], int]:
         node, ownership = self._node, self._ownership
         await self._quorum.confirm_majority()
         check_level(node.state, SetTier(url))
         plan(node.state, SetTier(url))  # a refused start must leave nothing in the store
         repository = open_repository(url, node.config.tier_key, self._context.environment)
         token = await ownership.acquire(url, repository, take_over=take_over)
-        tier = node.state.tier
-        warnings = await rebuild(self._context, tier) if tier and tier.url == url else []
+        tier, done, wrong = node.state.tier, list[str](), dict[int, list[str]]()
+        if tier and tier.url == url:
+            await ownership.checked_repository(again=True)
+            expired = await marked_starts(repository) if tier.is_suspended else {}
+            done, wrong = await self._rebuild(set(node.state.remote_logs), expired)
         await self._quorum.propose(SetTier(url, token, (node.config.node_id, ownership.location)))
         self._context.report("owner", None)
-        return warnings
+        if wrong and await self._upload_again(wrong):
+            _, left = await self._rebuild(wrong, {})
+            if count := sum(left.get(each) != wrong[each] for each in wrong):
+                done.append(f"the leaders of {count} partitions have uploaded lost records again")
+            wrong = left
+        await self._audit.load_held(repository)
+        for key in sorted({*await self._audit.partition_ids(repository), *self._audit.held}):
+            await self._audit.review(key)
+        unresolved = {*wrong, *(key for key, finding in self._audit.held.items() if finding)}
+        return [*done, *(line for lines in wrong.values() for line in lines)], len(unresolved)
+
+    async def _rebuild(
+        self, ids: Container[int], expired: dict[int, int]
+    ) -> tuple[list[str], dict[int, list[str]]]:
+        """Rebuild remote logs; describe what was done, and by partition id what is still wrong."""
+        done, wrong = [], {}
+        for key, partition in partitions_by_id(self._node.state).items():
+            if key in ids:
+                lines, wrong[key] = await rebuild(
+                    self._context, self.replicas, partition, expired.get(key, 0)
+                )
+                done += lines
+        return done, {key: lines for key, lines in wrong.items() if lines}
+
+    async def _upload_again(self, ids: Container[int]) -> bool:
+        """Ask the leaders for repairs, and wait a while for them; return whether any began."""
+        waiting = [each for key, each in partitions_by_id(self._node.state).items() if key in ids]
+        deadline_s, has_begun = self._node.steady_s() + _REPAIR_WAIT_S, False
+        while self._node.steady_s() < deadline_s:
+            logs = [await self.replicas.ask_leader(each, repair=not has_begun) for each in waiting]
+            waiting = [e for e, log in zip(waiting, logs, strict=True) if log and log.is_repairing]
+            if not waiting:
+                break
+            has_begun = True
+            await asyncio.sleep(_REPAIR_POLL_S)
+        return has_begun
 
     async def stop(self) -> None:
         """Stop tiered storage; the objects stay in the store.

@@ -2,6 +2,9 @@
 
 A broker builds one segment at a time. It remembers no progress: after any failure the
 next round continues from the metadata, and `deletion` removes the objects that were left.
+
+A *repair* uploads a replica's batches again, in place of lost segments. It moves neither end of the
+remote log, so a follower may do it too.
 """
 
 from __future__ import annotations
@@ -14,11 +17,14 @@ from streambus_broker.controller.commands import SetRemoteLogs
 from streambus_broker.controller.records import RemoteLog
 from streambus_broker.partitions.import_limit import import_upload_limit
 from streambus_broker.partitions.pacing import ReadPacer
-from streambus_broker.remote.manifest import Manifest
+from streambus_broker.partitions.remote_end import continues_remote
+from streambus_broker.remote.manifest import Extent, Manifest, clip
 from streambus_broker.remote.names import MANIFEST, SEGMENT, ObjectName, parse_name
 from streambus_broker.remote.segment import SegmentBuilder
 from streambus_broker.tiering.context import OBJECT_ERRORS, STORE_ERRORS
 from streambus_broker.tiering.ownership import CLAIM_SHIFT
+from streambus_broker.tiering.rebuild import Rebuild
+from streambus_broker.tiering.replicas import Partition
 from streambus_broker.tiering.retention import extents_from, wanted_local_start
 
 if TYPE_CHECKING:
@@ -29,6 +35,7 @@ if TYPE_CHECKING:
     from streambus_broker.tiering.ownership import Ownership
 
 _BATCH_S, _BATCH_CHANGES_MAX = 0.2, 500  # how long and how many changes gather for one command
+_REPAIR_SEGMENTS_MAX = 32  # for one partition in a round
 
 
 def upload_start(log: PartitionLog) -> int:
@@ -59,6 +66,8 @@ class Uploader:
             led = [each for each in context.replicas() if each.leading is not None]
             self._node.random.shuffle(led)  # a partition that always fails must not block others
             self._problem, self._is_store_down, has_progress = None, False, False
+            for partition_id in list(context.repairs):
+                has_progress |= await self._run_repair(partition_id)
             while led and (tier := context.active_tier):
                 if changes := await self._gather(led, tier.claim):
                     with context.retried_later():
@@ -89,6 +98,7 @@ class Uploader:
                 self._problem = f"an upload failed: {error}"
                 if isinstance(error, OBJECT_ERRORS):
                     self._problem += "; `streambus tier start URL` rebuilds a lost manifest"
+                    context.repairs.setdefault(log.partition_id, set())
                 else:
                     self._is_store_down = True
             if after != before:
@@ -142,7 +152,7 @@ class Uploader:
         self, replica: Replica, remote: RemoteLog | None, claim: int
     ) -> RemoteLog | None:
         """Store the next segment and its manifest if one is due; return the new remote log."""
-        log, counters = replica.stored.log, self._context.counters
+        log, leading = replica.stored.log, replica.leading
         if self._is_store_down or replica.leading is None or (stop := self._due_end(log)) is None:
             return remote
         if not self._ownership.is_confirmed(self._context.active_tier):
@@ -155,39 +165,114 @@ class Uploader:
                 await self._ownership.checked_repository(again=True)
                 raise
             manifest = manifest.clipped(remote.start_offset, remote.end_offset)
-        if (builder := await self._build(replica, stop, claim)) is None:
+        if replica.stored.durable < stop:  # without followers, unsynced records are readable
+            await self._node.durability.wait_durable(self._node.store.tree.last_sequence)
+        first = self._name(log, SEGMENT, upload_start(log), claim)
+        if replica.leading is not leading or not (
+            stored := await self._upload(replica, first, stop)
+        ):
             return remote
-        segment = await repository.write_segment(builder)
-        self._stored = builder
-        counters.uploaded_segments += 1
-        counters.uploaded_bytes += segment.size_bytes
+        segment, last_epoch = stored
         if remote is not None and remote.end_offset < segment.start_offset <= log.earliest_offset:
             remote, manifest = None, Manifest()  # its records were deleted meanwhile
         remote = remote or RemoteLog("", segment.start_offset, 0, -1, 0, -1, log.leader_epoch)
         epochs = zip(replica.stored.epochs.epochs, replica.stored.epochs.starts, strict=True)
-        name = self._name(log, MANIFEST, segment.end_offset, claim)
+        name = str(self._name(log, MANIFEST, segment.end_offset, claim))
         await repository.write_manifest(name, manifest.extended(remote.manifest, segment, epochs))
         return remote._replace(
             manifest=name,
             end_offset=segment.end_offset,
-            last_epoch=builder.last_epoch,
+            last_epoch=last_epoch,
             size_bytes=remote.size_bytes + segment.size_bytes,
             max_timestamp_ms=max(remote.max_timestamp_ms, segment.max_timestamp_ms),
         )
 
-    async def _build(self, replica: Replica, stop: int, claim: int) -> SegmentBuilder | None:
-        """Read one segment's batches; None if they were deleted, or the leadership has ended."""
+    async def _run_repair(self, partition_id: int) -> bool:
+        """Continue a requested repair; return whether it has stored segments."""
+        context, tier, has_progress = self._context, self._context.active_tier, False
+        replica = self._node.replicas.get(partition_id)
+        if replica is not None and self._node.state.tier is not None:
+            if self._is_store_down or tier is None or not self._ownership.is_confirmed(tier):
+                return False
+            try:
+                with context.retried_later():
+                    has_progress = await self._repair(replica, tier.claim)
+            except STORE_ERRORS as error:
+                context.counters.upload_failures += 1
+                self._problem = f"a repair failed: {error}"
+        if not has_progress:
+            context.repairs.pop(partition_id, None)
+        return has_progress
+
+    async def _repair(self, replica: Replica, claim: int) -> bool:
+        """Replace lost segments from the local log; return whether the remote log has changed."""
+        node, log, epochs = self._node, replica.stored.log, replica.stored.epochs.copy()
+        remote, topic = log.remote, node.state.topics.get(log.topic)
+        if remote is None or topic is None or log.local_start_offset >= remote.end_offset:
+            return False
+        await self._ownership.checked_repository(again=True)
+        work = Rebuild(self._context, claim, Partition(topic, log.partition), remote)
+        if await work.is_intact(self._context.repairs[log.partition_id]):
+            return False
+        segments: list[Extent] = []
+        epoch = count = 0
+        for old in await work.survey(zip(epochs.epochs, epochs.starts, strict=True)):
+            # Names must stay in the order of their offsets, for a later rebuild.
+            parts = parse_name(old.name)
+            epoch = max(epoch, parts.leader_epoch if parts else epochs.epoch_before(old.end_offset))
+            is_lost = old.name not in work.stored
+            offset = max(old.start_offset, log.local_start_offset) if is_lost else old.end_offset
+            segments += clip([old], 0, offset)
+            while count < _REPAIR_SEGMENTS_MAX and offset < (
+                stop := min(old.end_offset, self._repairable_end(replica))
+            ):
+                name = self._name(log, SEGMENT, offset, claim)._replace(leader_epoch=epoch)
+                if (stored := await self._upload(replica, name, stop)) is None:
+                    break
+                segments.append(stored[0])
+                offset, count = stored[0].end_offset, count + 1
+            if segments and segments[-1].name == old.name:  # nothing of it was replaced
+                segments[-1] = old
+            else:
+                segments += clip([old], offset, old.end_offset)
+        return segments != work.listed and await work.commit(segments)
+
+    def _repairable_end(self, replica: Replica) -> int:
+        """The offset up to which a replica has the remote log's batches, and their outcomes."""
+        log = replica.stored.log
+        has_gaps = log.partition_id in self._node.repaired.ids
+        if has_gaps or not continues_remote(replica.stored):
+            return 0
+        return log.transactions.stable_offset(log.high_watermark)
+
+    async def _upload(
+        self, replica: Replica, name: ObjectName, stop: int
+    ) -> tuple[Extent, int] | None:
+        """Store one segment; return it with its last leader epoch, or None as `_build` does."""
+        repository, counters = self._context.repository(), self._context.counters
+        if (builder := await self._build(replica, name, stop, repository.key)) is None:
+            return None
+        segment = await repository.write_segment(builder)
+        self._stored = builder
+        counters.uploaded_segments += 1
+        counters.uploaded_bytes += segment.size_bytes
+        return segment, builder.last_epoch
+
+    async def _build(
+        self, replica: Replica, name: ObjectName, stop: int, key: bytes | None
+    ) -> SegmentBuilder | None:
+        """Read one segment's batches; None if they were deleted, or the replica's role changed."""
         node, log, leading = self._node, replica.stored.log, replica.leading
-        if replica.stored.durable < stop:  # without followers, unsynced records are readable
-            await node.durability.wait_durable(node.store.tree.last_sequence)
-        start, pacer = upload_start(log), ReadPacer(is_urgent=True)
-        name, key = self._name(log, SEGMENT, start, claim), self._context.repository().key
-        builder = SegmentBuilder(name, key, start, node.config.tier_segment_bytes)
+        setbacks, pacer = log.setbacks, ReadPacer(is_urgent=True)
+        builder = SegmentBuilder(str(name), key, name.offset, node.config.tier_segment_bytes)
         if self._stored is not None:  # saves a page fault for each 4 KiB
             builder.reuse_buffer(self._stored)
             self._stored = None
         while (
-            leading and replica.leading is leading and log.local_start_offset <= builder.end_offset
+            node.replicas.get(log.partition_id) is replica
+            and replica.leading is leading
+            and log.setbacks == setbacks
+            and log.local_start_offset <= builder.end_offset
         ):
             size_bytes = builder.add_chunk(
                 node.store.iter_batches(log, builder.end_offset), stop, log.transactions
@@ -197,7 +282,7 @@ class Uploader:
             await pacer.after_read(size_bytes)
         return None
 
-    def _name(self, log: PartitionLog, kind: str, offset: int, claim: int) -> str:
+    def _name(self, log: PartitionLog, kind: str, offset: int, claim: int) -> ObjectName:
         now_ms = self._node.time.latest_ms()
         token = claim << CLAIM_SHIFT | self._node.random.getrandbits(CLAIM_SHIFT)
-        return str(ObjectName(log.partition_id, kind, log.leader_epoch, offset, now_ms, token))
+        return ObjectName(log.partition_id, kind, log.leader_epoch, offset, now_ms, token)

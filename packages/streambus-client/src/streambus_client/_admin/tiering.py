@@ -24,6 +24,8 @@ class TieringStatus:
         problems: the brokers' current failures, and the records that a start found missing.
         reclaimable_bytes: deleted records that still occupy the brokers' disks.
         partitions: the partitions that have local retention or remote records.
+        unresolved_count: the partitions in which ``start_tiering`` has left missing or unexplained
+            records; -1 after other calls, and from brokers of 0.8.0.
     """
 
     url: str
@@ -31,6 +33,7 @@ class TieringStatus:
     problems: tuple[str, ...]
     reclaimable_bytes: int
     partitions: tuple[TieredPartition, ...]
+    unresolved_count: int = -1
 
 
 def alter_tiering(
@@ -58,5 +61,10 @@ def _send(session: Session, request: TierRequest, deadline: float) -> Operation[
     error_of = attrgetter("error", "detail")
     found = yield from request_controller(session, request, "tiered storage", error_of, deadline)
     return TieringStatus(
-        found.url, found.is_suspended, found.problems, found.reclaimable_bytes, found.partitions
+        found.url,
+        found.is_suspended,
+        found.problems,
+        found.reclaimable_bytes,
+        found.partitions,
+        found.unresolved_count,
     )

@@ -166,6 +166,11 @@ KINDS = {
         " lost records.",
         (READ,),
     ),
+    "tier_unexplained": Kind(
+        "tiered storage: {detail}",
+        "They may be the last copy of acknowledged records. Save those with"
+        " `streambus tier export`, then remove the objects from the store.",
+    ),
     "tier_failing": Kind(
         "tiered storage on {brokers}: {detail}",
         "Restore access to the store before the disks fill; `streambus tier status` shows the"

@@ -105,6 +105,7 @@ class ApiKey(IntEnum):
     BACKUP_CHECK = 122
     BACKUP_PAUSE = 123
     TIER_PROGRESS = 124
+    TIER_REPLICA = 125
     LINK_PROGRESS = 130
     LINK_OFFSETS = 131
     LINK_PAUSE = 132
@@ -218,7 +219,7 @@ APIS: dict[int, Api] = {
         Api(ApiKey.IMPORT, 0, 2, om.ImportRequest, om.ImportResponse),
         Api(ApiKey.BACKUP, 0, 2, bm.BackupRequest, bm.BackupResponse),
         Api(ApiKey.RESTORE, 0, 0, bm.RestoreRequest, bm.RestoreResponse),
-        Api(ApiKey.TIER, 0, 0, rm.TierRequest, rm.TierResponse),
+        Api(ApiKey.TIER, 0, 1, rm.TierRequest, rm.TierResponse),
         Api(ApiKey.AUTHENTICATE, 0, 0, lm.AuthenticateRequest, lm.AuthenticateResponse),
         Api(ApiKey.ALTER_USER, 0, 0, lm.AlterUserRequest, lm.AlterUserResponse),
         Api(ApiKey.NEW_TOKEN, 0, 0, lm.NewTokenRequest, lm.NewTokenResponse),
@@ -257,6 +258,7 @@ APIS: dict[int, Api] = {
         Api(ApiKey.BACKUP_CHECK, 0, 0, bm.BackupCheckRequest, bm.BackupCheckResponse),
         Api(ApiKey.BACKUP_PAUSE, 0, 0, bm.BackupPauseRequest, bm.BackupPauseResponse),
         Api(ApiKey.TIER_PROGRESS, 0, 0, rm.TierProgressRequest, rm.TierResponse),
+        Api(ApiKey.TIER_REPLICA, 0, 0, rm.TierReplicaRequest, rm.TierReplicaResponse),
         Api(ApiKey.LINK_PROGRESS, 0, 1, km.LinkProgressRequest, km.LinkProgressResponse),
         Api(ApiKey.LINK_OFFSETS, 0, 1, km.LinkOffsetsRequest, km.LinkResponse),
         Api(ApiKey.LINK_PAUSE, 0, 0, km.LinkPauseRequest, km.LinkCheckpointResponse),

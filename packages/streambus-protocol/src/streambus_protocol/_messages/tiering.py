@@ -3,8 +3,11 @@
 Operators send `TierRequest` to the controller, which asks every broker for its progress.
 """
 
+from typing import Annotated
+
+from streambus_protocol._messages.admin import EpochStart
 from streambus_protocol._tuples import NamedTuple
-from streambus_protocol._wire.shape import Int32, Int64, UInt16
+from streambus_protocol._wire.shape import Int32, Int64, Since, UInt16
 
 
 class TierRequest(NamedTuple):
@@ -48,6 +51,8 @@ class TierResponse(NamedTuple):
 
     ``problems``: the brokers' current failures, and the records that ``start`` found missing.
     ``reclaimable_bytes``: deleted records that still occupy the brokers' disks.
+    ``unresolved_count``: the partitions in which ``start`` has left missing or unexplained
+    records; -1 for other actions.
     """
 
     error: UInt16
@@ -57,9 +62,32 @@ class TierResponse(NamedTuple):
     problems: tuple[str, ...]
     reclaimable_bytes: Int64
     partitions: tuple[TieredPartition, ...]
+    unresolved_count: Annotated[Int32, Since(1)] = -1
 
 
 class TierProgressRequest(NamedTuple):
     """Ask a broker for its problems and the partitions it leads. ``broker_id``: the sender."""
 
     broker_id: Int32
+
+
+class TierReplicaRequest(NamedTuple):
+    """Ask a broker for its replica of a partition. ``broker_id``: the sender.
+
+    With ``repair``, the broker begins to upload its records that the store has lost.
+    """
+
+    broker_id: Int32
+    partition_id: Int64
+    repair: bool = False
+
+
+class TierReplicaResponse(NamedTuple):
+    """A replica's log, in both tiers. ``is_repairing``: a repair has yet to end."""
+
+    error: UInt16
+    is_leader: bool
+    is_repairing: bool
+    start_offset: Int64
+    end_offset: Int64
+    epochs: tuple[EpochStart, ...]
