@@ -5,6 +5,7 @@ The coordinator serves them (`streambus_broker.coordinators`); other brokers ret
 
 from __future__ import annotations
 
+import asyncio
 from functools import partial
 from operator import attrgetter
 from typing import TYPE_CHECKING
@@ -20,8 +21,8 @@ from streambus_broker.coordinators.group.names import check_name
 from streambus_broker.coordinators.group.offsets import OffsetReset
 from streambus_broker.coordinators.unused_settings import remove_settings
 from streambus_broker.errors import RefusedError
+from streambus_broker.network.abandonment import check_connected
 from streambus_broker.network.calls import TimeSlice, free_gradually
-from streambus_broker.network.connection import Connection
 from streambus_broker.network.steps import (
     Steps,
     collect_in_steps,
@@ -146,9 +147,12 @@ class GroupsApi:
         """Set a group's offsets, or delete it."""
         check_name(request.group, self._node.state.cluster.level)
         coordinator = self._coordinators.for_group(request.group)
-        # Only native clients are sure to retry.
-        if type(call.connection) is Connection and not request.validate_only:
-            self._order.check(request.group, call.connection.number)
+        if not request.validate_only and (
+            wait_s := self._order.doubt_s(request.group, call.connection.number)
+        ):  # the client may have repeated the request, and abandoned this connection
+            await asyncio.sleep(wait_s)
+            check_connected(call.connection.transport)
+            coordinator = self._coordinators.for_group(request.group)
         if request.delete:
             group = coordinator.shard.groups.get(request.group)
             was_queue = group is not None and group.is_queue

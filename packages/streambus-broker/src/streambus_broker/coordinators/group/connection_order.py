@@ -19,6 +19,8 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Hashable
 
 _DRAIN_S = 0.2
+_CLOSE_WAIT_S = 1.5
+"""How long a possibly abandoned connection gets to close; TCP retransmits after a second."""
 _KEEP_S = 1200.0
 """How long an idle sender is remembered; TCP stops retransmitting after about 15 minutes."""
 
@@ -41,7 +43,7 @@ class ConnectionOrder:
         self._now_s = now_s
         self._senders: OrderedDict[int, _Sender] = OrderedDict()  # by hash: names can be long
 
-    def doubt_s(self, sender: Hashable, connection: int, period_s: float) -> float:
+    def doubt_s(self, sender: Hashable, connection: int, period_s: float = _CLOSE_WAIT_S) -> float:
         """Record a request; return how much of ``period_s`` it is still in doubt, or 0."""
         now_s, senders, key = self._now_s(), self._senders, hash(sender)
         known = senders.pop(key, None)

@@ -62,8 +62,6 @@ _TOPIC_ERRORS = frozenset(
 _MEMBER_EPOCH_VERSION = 9
 _CHECK_VALID_S = 0.05
 """How long a connection's commits share one check, so that pipelined commits stay fast."""
-_CLOSE_WAIT_S = 1.5
-"""How long a possibly abandoned connection gets to close; TCP retransmits after a second."""
 _OFFSET_MIN = -(2**31)
 """The lowest offset that can be committed; KafkaJS commits -2 to mean "earliest".
 
@@ -172,7 +170,7 @@ class OffsetCommit(DirectHandler):
                 number = topic.partitions[0].partition_index if topic.partitions else -1
                 if 0 <= number < len(known.get(topic.name, ())):
                     sender = group.name, topic.name, number
-                    return self.groups.order.doubt_s(sender, call.connection.number, _CLOSE_WAIT_S)
+                    return self.groups.order.doubt_s(sender, call.connection.number)
         return 0.0
 
     def _store(self, call: Any, group: KafkaGroup) -> tuple[list[int], bool]:
