@@ -123,3 +123,32 @@ def test_a_shutdown_finishes_a_forwarded_write(cluster):
         stopped.result()
         [outcome] = posted.result()[1]["records"]
     assert outcome["status"] in ("written", "unknown")  # unknown if the leader's lease expired
+
+
+def test_a_new_reader_starts_without_an_unavailable_partition(cluster):
+    api = cluster.api
+    cluster.place([2], [3])
+    api.post("t", [{"value": str(n), "partition": n % 2} for n in range(3)])
+    cluster.third.kill()
+    cluster.third.wait()
+    for start in ({"start": "earliest"}, {"since": 1}):
+        status, page = api.get("t", **start)
+        assert (status, values(page["records"]), page["more"]) == (200, ["0", "2"], True)
+        assert api.get("t", cursor=page["cursor"], timeout_ms=1)[0] == 503
+    with api.follow("t", start="earliest", timeout_ms=3000) as events:
+        assert values(events.records(2)) == ["0", "2"]
+        assert events.problem()["message"].startswith("partition 1: ")
+
+
+@pytest.mark.parametrize("start", ["e", "l", "t1"])
+def test_a_partition_that_returns_is_read_from_the_readers_start(cluster, start):
+    api = cluster.api
+    cluster.place([1], [3])
+    api.post("t", [{"value": "before", "partition": 1}])
+    head, _, epoch = api.get("t", start="latest")[1]["cursor"].rsplit("-", 2)
+    cluster.place([1], [2])
+    api.post("t", [{"value": "after", "partition": 1}])
+    cursor, expected = f"{head}-{start}-{epoch}", ["before", "after"][start == "l" :]
+    assert values(api.get("t", cursor=cursor)[1]["records"]) == expected
+    with api.follow("t", cursor=cursor) as events:
+        assert values(events.records(len(expected))) == expected

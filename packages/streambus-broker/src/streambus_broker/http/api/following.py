@@ -17,7 +17,12 @@ from typing import TYPE_CHECKING
 from streambus_broker.errors import RefusedError
 from streambus_broker.http.api.gateway import RETRY_S
 from streambus_broker.http.api.problems import TEMPORARY_CODES, status_of
-from streambus_broker.http.api.reading import fetch_error, fetch_request, read_permission
+from streambus_broker.http.api.reading import (
+    fetch_error,
+    fetch_request,
+    find_starts,
+    read_permission,
+)
 from streambus_broker.http.api.rendering import decoded_bytes_max, render_records, take
 from streambus_broker.http.refusals import problem_event
 from streambus_protocol import FetchedPartition, NamedTuple, ProtocolError
@@ -25,12 +30,13 @@ from streambus_protocol import FetchedPartition, NamedTuple, ProtocolError
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
-    from streambus_broker.http.api.cursor import Cursor
+    from streambus_broker.http.api.cursor import Cursor, Position
     from streambus_broker.http.api.gateway import Gateway
     from streambus_protocol import FetchPartition, FetchRequest
 
     Emit = Callable[[bytes], Awaitable[None]]
     _Results = list[tuple[FetchPartition, FetchedPartition]]
+    _Starts = tuple[dict[int, Position], dict[int, RefusedError]]
 
 _FETCH_WAIT_MS = 5_000
 _METADATA_CHECK_S = 1.0
@@ -54,6 +60,7 @@ class EventStream:
         self._account = gateway.connection.account = gateway.memory.account
         self._now_s = gateway.node.loop.time
         self._fetches: dict[int, _Fetch] = {}  # by leader
+        self._lookup: asyncio.Task[_Starts] | None = None
         self._report_at_s: dict[int, float] = {}  # when to report each unavailable partition
 
     async def open(self) -> None:
@@ -73,6 +80,8 @@ class EventStream:
 
     def close(self) -> None:
         """Cancel the fetches."""
+        if self._lookup is not None:
+            self._lookup.cancel()
         while self._fetches:
             self._fetches.popitem()[1].task.cancel()
 
@@ -90,6 +99,8 @@ class EventStream:
                 for leader in [at for at, each in self._fetches.items() if each.task.done()]:
                     await self._deliver(self._fetches.pop(leader).task.result(), emit)
                     self._account.charge(leader, 0)
+                if self._cursor.pending:
+                    await self._start_pending(emit)
                 self._start_fetches(_FETCH_WAIT_MS)
                 await asyncio.wait(
                     [each.task for each in self._fetches.values()],
@@ -98,6 +109,25 @@ class EventStream:
                 )
         except (RefusedError, ProtocolError) as error:
             await emit(problem_event(error, status_of(error)))
+
+    async def _start_pending(self, emit: Emit) -> None:
+        """Apply the last lookup of the partitions without a position, and begin the next."""
+        if self._lookup is not None:
+            if not self._lookup.done():
+                return
+            found, errors = self._lookup.result()
+            self._cursor.start(found)
+            for number, error in errors.items():
+                named = RefusedError(error.code, f"partition {number}: {error.detail}")
+                await self._report(number, named, emit)
+        self._lookup = asyncio.create_task(self._look_up()) if self._cursor.pending else None
+
+    async def _look_up(self) -> _Starts:
+        await asyncio.sleep(RETRY_S)
+        try:
+            return await find_starts(self._gateway, self._cursor.pending)
+        except RefusedError as error:
+            return {}, dict.fromkeys(self._cursor.pending, error)
 
     def _start_fetches(self, wait_ms: int) -> None:
         """Ensure that each leader has a fetch for exactly the partitions that it leads now."""
