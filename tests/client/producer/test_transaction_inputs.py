@@ -161,3 +161,41 @@ def test_run_honours_manual_commits(shell, finish, offset, address, new_topic, c
     run_on(shell, scenario)
     assert committed(address, source, group) == offset
     assert ("commits no record" in caplog.text) == (finish == "never")
+
+
+@pytest.mark.parametrize("shell", ["blocking", "asyncio"])
+@pytest.mark.parametrize("route", ["loop", "loop and commit", "named", "batch"])
+def test_no_later_record_commits_before_an_aborted_one(shell, route, address, new_topic):
+    source, target, copied = new_topic(), new_topic(), []
+    fill(address, source, 5)
+    failing = {0 if route == "batch" else 1}
+
+    async def copy(producer, consumer, records):
+        named = records if route == "named" else None
+        with suppress(OurError, TransactionStateError):
+            async with block(producer.transaction(consumer, records=named)) as tx:
+                await maybe_await(tx.send_many(target, [each.value for each in records]))
+                if records[0].offset in failing:
+                    failing.clear()
+                    raise OurError
+        if tx.committed:
+            copied.extend(each.offset for each in records)
+        elif route == "loop and commit":
+            await maybe_await(consumer.commit())
+
+    async def scenario(clients):
+        async with (
+            clients.producer(address) as producer,
+            clients.consumer(address, source, group=group_name(), start="earliest") as consumer,
+        ):
+            while len(copied) < 5:
+                records = await maybe_await(consumer.poll(timeout=WAIT_S_MAX))
+                assert records
+                if route == "batch" and not failing:
+                    await copy(producer, consumer, records)
+                    continue
+                for record in records if "loop" in route else records[:]:
+                    await copy(producer, consumer, [record])
+
+    run_on(shell, scenario)
+    assert copied == list(range(5))

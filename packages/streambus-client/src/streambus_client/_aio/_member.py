@@ -174,10 +174,10 @@ class AsyncMemberClient(AsyncFetchingClient):
 
     async def _next_bounded(self, read: BoundedRead) -> RecordColumns | None:
         """Return the next batch of a bounded read, or None at its end."""
-        if not read.is_resolved:
-            await self._run(read.resolve(self._deadline()))
         read.restart_timeout()
         while True:
+            if not read.is_resolved:
+                await self._run(read.resolve(self._deadline(), may_defer=True))
             try:  # not a context manager: a signal handler could raise in its `__exit__`
                 self._core.fetcher.end_of = read.end_of
                 columns = await self._next_columns(read.wait_s())
@@ -239,6 +239,10 @@ class AsyncMemberClient(AsyncFetchingClient):
                 return None
             polled = True
             if self._core.fetcher.readers and group.membership.may_read(now):
+                if group.awaits_starts:
+                    await self._update_positions(now + left_s)
+                    if group.due_starts():
+                        continue
                 await self._fetch_once(now + left_s, wakeup)
                 self._raise_unreachable()
             else:
@@ -259,6 +263,8 @@ class AsyncMemberClient(AsyncFetchingClient):
         while group.unchecked:
             await self._run_shared("the offsets", lambda: self._run(group.validate_positions()))
         await self._run_callback(group.options.on_assigned, group.assigned)
+        if group.due_starts():
+            await self._run_shared("the starts", lambda: self._run(group.store_starts()))
 
     async def _run_callback(
         self, call: OnPartitions | None, unreported: list[TopicPartition]
@@ -382,5 +388,8 @@ class AsyncMemberClient(AsyncFetchingClient):
             return standalone_health(self._core, self._unreachable)
         with self._lock:
             return member_health(
-                member.group.membership, member.group.status, self._session.clock()
+                member.group.membership,
+                member.group.status,
+                self._session.clock(),
+                self._core.fetcher.unavailable(),
             )

@@ -7,7 +7,8 @@ from typing import TYPE_CHECKING, TypeVar
 
 from streambus_client._aio._decoding import AsyncDecodingClient
 from streambus_client._arguments import validate_partitions
-from streambus_client._consumer.core import ConsumerCore, all_offsets
+from streambus_client._backoff import FAILOVER_S
+from streambus_client._consumer.core import POLL_PATIENCE_S, ConsumerCore, all_offsets
 from streambus_client._types import TopicPartition
 from streambus_client.errors import (
     BrokerUnreachableError,
@@ -51,7 +52,7 @@ class AsyncPositionClient(AsyncDecodingClient):
 
     async def _positions(self) -> dict[TopicPartition, int]:
         async def positions() -> dict[TopicPartition, int]:
-            await self._update_positions(self._deadline())
+            await self._update_positions(self._deadline(), 2 * FAILOVER_S)
             self._core.fetcher.raise_failure()
             self._raise_unreachable()
             return self._core.fetcher.positions()
@@ -75,16 +76,18 @@ class AsyncPositionClient(AsyncDecodingClient):
             all_offsets(self._session, self._core.topics, assigned, query, deadline)
         )
 
-    async def _update_positions(self, deadline: float) -> None:
+    async def _update_positions(self, deadline: float, patience_s: float = POLL_PATIENCE_S) -> None:
         now = self._session.clock()
         if not self._core.needs_update(now):
             return
         bounded = min(max(deadline, now + 0.2), now + self._session.options.request_timeout_s)
-        await self._run_shared("positions", partial(self._update_positions_until, bounded))
+        await self._run_shared(
+            "positions", partial(self._update_positions_until, bounded, patience_s)
+        )
 
-    async def _update_positions_until(self, deadline: float) -> None:
+    async def _update_positions_until(self, deadline: float, patience_s: float) -> None:
         try:
-            await self._run(self._core.update_positions(deadline))
+            await self._run(self._core.update_positions(deadline, patience_s))
         except BrokerUnreachableError as error:
             self._unreachable = error
         else:

@@ -26,6 +26,7 @@ from streambus_client._group.dead_letters import (
 )
 from streambus_client._group.letter_format import dead_letter_forms
 from streambus_client._group.transaction_input import TransactionInput, check_may_wait
+from streambus_client._network.operations import WriteOutcome
 from streambus_client._producer.transactions import (
     NO_OFFSETS,
     TransactionCore,
@@ -132,13 +133,14 @@ class AsyncTransactionClient(AsyncProducerShell):
         with self._lock:
             self.transactions.follow_member()
             deadline = self.transactions.deadline()
-        await self._flush(None)
         consumed = NO_OFFSETS
-        if consumer is not None and consumption is not None:
-            await consumer._runner.run(consumption.block_commits())
-            with consumer._lock:
-                consumed = consumption.offsets(has_output=self.transactions.has_written)
-        self._check_accepting()
+        with WriteOutcome():  # records that may be in the log are aborted
+            await self._flush(None)
+            if consumer is not None and consumption is not None:
+                await consumer._runner.run(consumption.block_commits())
+                with consumer._lock:
+                    consumed = consumption.offsets(has_output=self.transactions.has_written)
+            self._check_accepting()
         try:
             await self._run(self.transactions.commit(consumed, deadline))
         except ClientClosedError as error:

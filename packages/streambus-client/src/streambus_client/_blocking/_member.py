@@ -165,10 +165,10 @@ class MemberClient(FetchingClient):
 
     def _next_bounded(self, read: BoundedRead) -> RecordColumns | None:
         """Return the next batch of a bounded read, or None at its end."""
-        if not read.is_resolved:
-            self._run(read.resolve(self._deadline()))
         read.restart_timeout()
         while True:
+            if not read.is_resolved:
+                self._run(read.resolve(self._deadline(), may_defer=True))
             try:  # not a context manager: a signal handler could raise in its `__exit__`
                 self._core.fetcher.end_of = read.end_of
                 columns = self._next_columns(read.wait_s())
@@ -226,6 +226,10 @@ class MemberClient(FetchingClient):
                 return None
             polled = True
             if self._core.fetcher.readers and group.membership.may_read(now):
+                if group.awaits_starts:
+                    self._update_positions(now + left_s)
+                    if group.due_starts():
+                        continue
                 self._fetch_once(now + left_s, wakeup)
                 self._raise_unreachable()
             else:
@@ -246,6 +250,8 @@ class MemberClient(FetchingClient):
         while group.unchecked:
             self._run_shared("the offsets", lambda: self._run(group.validate_positions()))
         self._run_callback(group.options.on_assigned, group.assigned)
+        if group.due_starts():
+            self._run_shared("the starts", lambda: self._run(group.store_starts()))
 
     def _run_callback(self, call: OnPartitions | None, unreported: list[TopicPartition]) -> None:
         """Run a rebalance callback in a way that allows it to call the consumer's methods."""
@@ -360,5 +366,8 @@ class MemberClient(FetchingClient):
             return standalone_health(self._core, self._unreachable)
         with self._lock:
             return member_health(
-                member.group.membership, member.group.status, self._session.clock()
+                member.group.membership,
+                member.group.status,
+                self._session.clock(),
+                self._core.fetcher.unavailable(),
             )

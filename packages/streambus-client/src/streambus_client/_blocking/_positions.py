@@ -9,8 +9,9 @@ from functools import partial
 from typing import TYPE_CHECKING, TypeVar
 
 from streambus_client._arguments import validate_partitions
+from streambus_client._backoff import FAILOVER_S
 from streambus_client._blocking._decoding import DecodingClient
-from streambus_client._consumer.core import ConsumerCore, all_offsets
+from streambus_client._consumer.core import POLL_PATIENCE_S, ConsumerCore, all_offsets
 from streambus_client._types import TopicPartition
 from streambus_client.errors import (
     BrokerUnreachableError,
@@ -54,7 +55,7 @@ class PositionClient(DecodingClient):
 
     def _positions(self) -> dict[TopicPartition, int]:
         def positions() -> dict[TopicPartition, int]:
-            self._update_positions(self._deadline())
+            self._update_positions(self._deadline(), 2 * FAILOVER_S)
             self._core.fetcher.raise_failure()
             self._raise_unreachable()
             return self._core.fetcher.positions()
@@ -76,16 +77,16 @@ class PositionClient(DecodingClient):
         assigned = list(self._core.fetcher.readers)
         return self._run(all_offsets(self._session, self._core.topics, assigned, query, deadline))
 
-    def _update_positions(self, deadline: float) -> None:
+    def _update_positions(self, deadline: float, patience_s: float = POLL_PATIENCE_S) -> None:
         now = self._session.clock()
         if not self._core.needs_update(now):
             return
         bounded = min(max(deadline, now + 0.2), now + self._session.options.request_timeout_s)
-        self._run_shared("positions", partial(self._update_positions_until, bounded))
+        self._run_shared("positions", partial(self._update_positions_until, bounded, patience_s))
 
-    def _update_positions_until(self, deadline: float) -> None:
+    def _update_positions_until(self, deadline: float, patience_s: float) -> None:
         try:
-            self._run(self._core.update_positions(deadline))
+            self._run(self._core.update_positions(deadline, patience_s))
         except BrokerUnreachableError as error:
             self._unreachable = error
         else:

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 
 from streambus_client import RecordColumns, TopicPartition
 from streambus_client._cli._streams import is_stdout_broken
+from streambus_client._consumer.core import offsets_for, split_by_availability, time_query
 from streambus_client.errors import error_for
 from streambus_protocol import ErrorCode
 
@@ -17,11 +18,29 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping
 
     from streambus_client import Consumer, Record
+    from streambus_client._options import Start
 
 _POLLED_MAX = 500
 COUNTED_MAX = 10_000
 _POLL_INTERVAL_S = 0.5
 """How often to check that the output still has a reader."""
+
+
+def split_partitions(consumer: Consumer) -> tuple[list[TopicPartition], list[TopicPartition]]:
+    """Return a consumer's partitions to read first, and the offline ones to read later."""
+    core = consumer._core
+    assigned = list(core.fetcher.readers)
+    return consumer._run(
+        split_by_availability(core.session, core.topics, assigned, consumer._deadline())
+    )
+
+
+def find_offsets(
+    consumer: Consumer, partitions: Iterable[TopicPartition], at: Start
+) -> dict[TopicPartition, int]:
+    """Like ``Consumer.offsets_at``, for some partitions."""
+    queries = dict.fromkeys(partitions, time_query(at))
+    return consumer._run(offsets_for(consumer._session, queries, consumer._deadline()))
 
 
 def seek_from_end(consumer: Consumer, ends: Mapping[TopicPartition, int], count: int) -> None:
@@ -30,7 +49,7 @@ def seek_from_end(consumer: Consumer, ends: Mapping[TopicPartition, int], count:
     Offsets may have gaps, as in compacted topics, so the records are counted. Beyond
     ``COUNTED_MAX`` counting is too slow, and each offset is assumed to hold a record.
     """
-    earliest = consumer.earliest()
+    earliest = find_offsets(consumer, ends, "earliest")
     starts = {where: max(earliest.get(where, 0), end - count) for where, end in ends.items()}
     distance = count
     incomplete = dict(ends) if 0 < count <= COUNTED_MAX else {}

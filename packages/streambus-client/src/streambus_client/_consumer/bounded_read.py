@@ -3,6 +3,7 @@
 Rules:
     1. Pure apart from the operations, which are generators as in ``_network.operations``.
     2. The end offsets are fixed when the iteration begins, so live writers cannot prolong it.
+       Partitions without a leader get theirs once the others are complete.
     3. A partition is complete when its *position* has reached the end offset. The offset before it
        may hold no record, because of a transaction marker, an abort or compaction.
     4. In a group, another member's partition is complete when its committed offset has. So a member
@@ -17,9 +18,9 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING, Literal, TypeAlias
 
 from streambus_client._arguments import INT_64_MAX, validate_int, validate_partitions
-from streambus_client._consumer.core import all_offsets, offsets_for, time_query
+from streambus_client._consumer.core import offsets_for, split_by_availability, time_query
 from streambus_client._consumer.offsets import list_offsets
-from streambus_client._network.operations import Pause, refresh_metadata
+from streambus_client._network.operations import Pause
 from streambus_client._types import Timestamp, TopicPartition
 from streambus_client.errors import (
     ClientError,
@@ -92,13 +93,14 @@ class BoundedRead:
         self._pending: list[TopicPartition] = []
         self._idle: tuple[float, list[int]] | None = None  # since when, and at which offsets
         self._commits_due = 0.0
+        self._deferred: list[TopicPartition] = []
         self.is_resolved = False
         self.ends: dict[TopicPartition, int] = {}
         self.topic_ids: dict[str, bytes] = {}
         self.committed: Mapping[TopicPartition, int] = {}
 
-    def resolve(self, deadline: float) -> Operation[None]:
-        """Fix the end offsets.
+    def resolve(self, deadline: float, *, may_defer: bool = False) -> Operation[None]:
+        """Fix the end offsets; with ``may_defer``, leave offline partitions to a second call.
 
         Raises:
             InvalidArgumentError: the consumer reads nothing, or a pattern, or not all partitions
@@ -113,16 +115,28 @@ class BoundedRead:
             raise InvalidArgumentError(
                 "until", "needs assigned partitions, or a subscription without patterns"
             )
-        yield from refresh_metadata(session, topics, deadline)  # partitions may have been added
-        self.topic_ids = {topic: session.cluster.topic_id(topic) for topic in topics}
+        wanted = self._deferred
+        later: list[TopicPartition] = []
+        if not wanted:
+            wanted, later = yield from split_by_availability(
+                session, subscribed, assigned, deadline
+            )
+            self.topic_ids = {topic: session.cluster.topic_id(topic) for topic in topics}
+            if not isinstance(until, int) and (unread := until.keys() - {*wanted, *later}):
+                raise InvalidArgumentError("until", f"names {min(unread)}, which is not being read")
+            later = [where for where in later if isinstance(until, int) or where in until]
+        if not may_defer:
+            wanted, later = wanted + later, []
         query = until if isinstance(until, int) else LATEST
-        found = yield from all_offsets(session, subscribed, assigned, query, deadline)
+        found = yield from offsets_for(session, dict.fromkeys(wanted, query), deadline)
         if isinstance(until, int) and session.committed:
             settled = yield from self._await_markers(found, deadline)
             found |= yield from offsets_for(session, dict.fromkeys(settled, query), deadline)
-        self.ends = found if isinstance(until, int) else until
-        if unread := self.ends.keys() - found.keys():
-            raise InvalidArgumentError("until", f"names {min(unread)}, which is not being read")
+        if not isinstance(until, int):
+            found = {where: end for where, end in until.items() if where in found}
+        self.ends |= found
+        self._deferred = later
+        session.cluster.changes += 1  # the fetcher must route by the new ends
         starts = {each.start for each in core.fetcher.readers.values()} or {core.options.start}
         if starts == {"latest"} and core.membership is None and isinstance(until, int):
             session.warn('reading from "latest" to the end yields nothing: pass start="earliest"')
@@ -211,7 +225,8 @@ class BoundedRead:
             raise deleted_error(topic)
         incomplete = self._incomplete()
         if not incomplete:
-            return True
+            self.is_resolved = not self._deferred
+            return self.is_resolved
         now, offsets = self._core.session.clock(), list(map(self._offset, incomplete))
         offsets.append(self._core.fetcher.partial_reads)
         if self._idle is None or self._idle[1] != offsets:

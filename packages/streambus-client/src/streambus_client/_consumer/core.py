@@ -11,10 +11,13 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
 from streambus_client._arguments import check_topic, topic_names, validate_partitions
+from streambus_client._backoff import FAILOVER_S
 from streambus_client._consumer.fetcher import Fetcher
-from streambus_client._consumer.offsets import list_offsets
+from streambus_client._consumer.offsets import epoch_end, is_temporary, list_offsets, try_offsets
 from streambus_client._network.operations import (
+    RESPONSE_TIMEOUT_S,
     Operation,
+    Pause,
     Session,
     confirm_missing,
     partition_count,
@@ -29,9 +32,13 @@ from streambus_protocol import EARLIEST, LATEST, ErrorCode
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
+    from streambus_client._addresses import Address
     from streambus_client._consumer.fetcher import FetchCall
     from streambus_client._consumer.membership import Membership
     from streambus_client._consumer.partition_reader import PartitionReader
+
+POLL_PATIENCE_S = 0.2
+"""How long a poll waits for a partition whose lookup has just begun to fail."""
 
 
 class ConsumerCore:
@@ -130,15 +137,35 @@ class ConsumerCore:
             return False
         return bool(fetcher.unresolved(now) or fetcher.topics_without_leader(now))
 
-    def update_positions(self, deadline: float) -> Operation[None]:
+    def update_positions(
+        self, deadline: float, patience_s: float = POLL_PATIENCE_S
+    ) -> Operation[None]:
         """Refresh metadata, assign new partitions, and resolve start positions to offsets.
 
         Failures are kept in the fetcher: retriable errors cause a backoff, and other errors are
-        raised to the caller.
+        raised to the caller. A lookup that begins to fail delays the others for ``patience_s``.
 
         Raises:
             BrokerUnreachableError: no broker was ever reached.
         """
+        clock, readers = self.session.clock, self.fetcher.readers
+        until = min(deadline, clock() + patience_s)
+        awaited: list[PartitionReader] = []
+        while (yield from self._update_metadata(deadline)):
+            failed = yield from self._resolve_positions()
+            if failed:  # the metadata is stale now, so the other partitions could not be fetched
+                yield from self._update_metadata(deadline)
+            awaited += [each for each in failed if each.backoff.failures == 1]
+            awaited = [each for each in awaited if each.start is not None]
+            is_idle = all(each.start is not None for each in readers.values())
+            left_s = (deadline if is_idle else until) - clock()
+            if not awaited or left_s <= 0 or self.fetcher.has_failure:
+                return
+            due_s = min(each.blocked_until for each in awaited) - clock()
+            yield Pause(min(left_s, max(due_s, 0.01)))
+
+    def _update_metadata(self, deadline: float) -> Operation[bool]:
+        """Refresh the metadata that is due, and the assignment; False if no broker responded."""
         session, fetcher = self.session, self.fetcher
         now = session.clock()
         wanted = {*fetcher.topics_without_leader(now), *self._stale_topics(now)}
@@ -151,13 +178,13 @@ class ConsumerCore:
                 if session.cluster.cluster_id is None:
                     raise
                 fetcher.metadata_failed(topics, error, session.clock())
-                return
+                return False
             self._classify_errors(topics)
         for topic, reader in self._recreated_topics().items():
             self._update_topic_id(topic, reader)
         if self._counts_differ():
             self._assign_subscribed()
-        yield from self._resolve_positions(deadline)
+        return True
 
     def _stale_topics(self, now: float) -> list[str]:
         """Subscribed topics whose metadata needs a refresh now."""
@@ -255,40 +282,64 @@ class ConsumerCore:
             )
             self._known_counts[topic] = count
 
-    def _resolve_positions(self, deadline: float) -> Operation[None]:
-        session, fetcher = self.session, self.fetcher
-        queries: dict[TopicPartition, int] = {}
+    def _resolve_positions(self) -> Operation[list[PartitionReader]]:
+        """Look up the due start positions once; return the partitions that failed temporarily."""
+        cluster = self.session.cluster
+        by_leader: dict[Address, dict[TopicPartition, int]] = {}
         waiting: dict[TopicPartition, tuple[PartitionReader, int]] = {}
-        for reader in fetcher.unresolved(session.clock()):
+        for reader in self.fetcher.unresolved(self.session.clock()):
             query = query_for(reader.start)
             if query is None:
                 assert isinstance(reader.start, int)
                 reader.seek(reader.start)
-            else:
-                queries[reader.where] = query
+            elif (node := cluster.leader(reader.where)) is not None:
+                by_leader.setdefault(cluster.brokers[node], {})[reader.where] = query
                 waiting[reader.where] = (reader, reader.generation)
-        if not queries:
-            return
-        found: dict[TopicPartition, int] = {}
-        topics = sorted({where.topic for where in queries})
-        try:
-            found = yield from offsets_for(session, queries, deadline)
-        except ClientError as error:
-            if error.retriable or len(topics) == 1:
-                fetcher.metadata_failed(topics, error, session.clock())
-                return
-            # One topic failed permanently, which must not block the others.
-            for topic in topics:
-                topic_queries = {
-                    where: query for where, query in queries.items() if where.topic == topic
-                }
+        failed = []
+        refusals: dict[str, ClientError] = {}
+        for address, queries in by_leader.items():
+            began = self.session.clock()
+            results = yield from self._ask(address, queries, [waiting[each][0] for each in queries])
+            now = self.session.clock()
+            # After a long timeout, the other partitions are read for as long.
+            retry_from = now + (now - began if now - began > FAILOVER_S else 0.0)
+            for where, result in results.items():
+                reader, generation = waiting[where]
+                if reader.generation != generation:
+                    continue
+                if isinstance(result, int):
+                    self.fetcher.on_resolved(reader, result)
+                    continue
+                self.fetcher.lookup_failed(reader, result, retry_from)
+                if is_temporary(result):
+                    failed.append(reader)
+                else:
+                    refusals[where.topic] = result
+        for topic, error in refusals.items():
+            self.fetcher.metadata_failed([topic], error, self.session.clock())
+        return failed
+
+    def _ask(
+        self, address: Address, queries: dict[TopicPartition, int], readers: list[PartitionReader]
+    ) -> Operation[dict[TopicPartition, int | ClientError]]:
+        """Look up start positions at one leader.
+
+        In a partition that was offline, "latest" is its end at that time. Otherwise the records of
+        producers that were waiting for the partition would be skipped.
+        """
+        session = self.session
+        timeout_s = RESPONSE_TIMEOUT_S * 2 ** min(10, *(each.backoff.failures for each in readers))
+        results = yield from try_offsets(session, address, queries, timeout_s)
+        for reader in readers:
+            where, latest = reader.where, results[reader.where]
+            if reader.start == "latest" and reader.offline_epoch >= 0 and isinstance(latest, int):
+                deadline = session.clock() + min(timeout_s, FAILOVER_S)
                 try:
-                    found |= yield from offsets_for(session, topic_queries, deadline)
-                except ClientError as refusal:
-                    fetcher.metadata_failed([topic], refusal, session.clock())
-        for where, (reader, generation) in waiting.items():
-            if reader.generation == generation and where in found:
-                reader.seek(found[where])
+                    end = yield from epoch_end(session, where, reader.offline_epoch, deadline)
+                    results[where] = end if 0 <= end < latest else latest
+                except ClientError as error:
+                    results[where] = error
+        return results
 
 
 def validate_topics(topics: object) -> tuple[str, ...]:
@@ -349,6 +400,26 @@ def offsets_for(
     return found
 
 
+def split_by_availability(
+    session: Session, topics: Sequence[str], assigned: Sequence[TopicPartition], deadline: float
+) -> Operation[tuple[list[TopicPartition], list[TopicPartition]]]:
+    """Split the partitions of ``topics`` and ``assigned`` into those to read first and later.
+
+    Partitions without a leader come later, unless there are no others.
+    """
+    cluster, names = session.cluster, sorted({*topics, *(where.topic for where in assigned)})
+    yield from refresh_metadata(session, names, deadline)  # partitions may have been added
+    wanted = yield from _partitions(session, topics, assigned, deadline)
+    offline = {
+        where
+        for where in wanted
+        if cluster.leader(where) is None
+        and where.partition < (cluster.partition_count(where.topic) or 0)
+    }
+    first = [where for where in wanted if where not in offline]
+    return (first, sorted(offline)) if first else (wanted, [])
+
+
 def all_offsets(
     session: Session,
     topics: Sequence[str],
@@ -357,8 +428,15 @@ def all_offsets(
     deadline: float,
 ) -> Operation[dict[TopicPartition, int]]:
     """Offsets of every partition of ``topics`` and of ``assigned``."""
+    wanted = yield from _partitions(session, topics, assigned, deadline)
+    return (yield from offsets_for(session, dict.fromkeys(wanted, query), deadline))
+
+
+def _partitions(
+    session: Session, topics: Sequence[str], assigned: Sequence[TopicPartition], deadline: float
+) -> Operation[list[TopicPartition]]:
     wanted = dict.fromkeys(assigned)
     for topic in topics:
         count = yield from partition_count(session, topic, deadline)
         wanted.update(dict.fromkeys(TopicPartition(topic, number) for number in range(count)))
-    return (yield from offsets_for(session, dict.fromkeys(wanted, query), deadline))
+    return list(wanted)

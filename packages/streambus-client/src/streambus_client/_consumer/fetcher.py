@@ -113,7 +113,7 @@ class Fetcher(FetchBuffer):
         self._routed_until = math.inf
         self._routed_end_of = self.end_of
         self._suspended: dict[PartitionReader, None] = {}
-        self._unreadable: set[PartitionReader] = set()  # their brokers' storage has failed
+        self._unreadable: set[PartitionReader] = set()  # their storage or a lookup has failed
         self._node_blocked_until: dict[int, float] = {}
         self._node_backoffs: dict[int, Backoff] = {}
         self._failures: dict[str, TopicFailure] = {}
@@ -549,7 +549,7 @@ class Fetcher(FetchBuffer):
             self._session.waits.record(f"topic {topic!r}", error)
             readers = [reader for reader in self._readers.values() if reader.where.topic == topic]
             for reader in readers:
-                if reader.start is not None or self._session.cluster.leader(reader.where) is None:
+                if self._session.cluster.leader(reader.where) is None:
                     reader.blocked_until = failure.until
             if self.in_group and isinstance(error, TopicNotFoundError | PartitionNotFoundError):
                 continue
@@ -564,11 +564,47 @@ class Fetcher(FetchBuffer):
         for where, reader in self._readers.items():
             if where.topic == topic and reader.start is None:
                 reader.leader_epoch = self.leader_epoch(where)
+            elif (
+                where.topic == topic
+                and reader.offline_epoch < 0
+                and self._session.cluster.leader(where) is None
+            ):
+                reader.offline_epoch = self.leader_epoch(where)
+
+    def on_resolved(self, reader: PartitionReader, offset: int) -> None:
+        """Start reading a partition at the offset that its start position stands for."""
+        reader.seek(offset)
+        reader.backoff.reset()
+        self._end_wait(reader)
+
+    def lookup_failed(self, reader: PartitionReader, error: ClientError, retry_from: float) -> None:
+        """Repeat the lookup of one start position after a backoff that begins at that time."""
+        self._no_backoff = False
+        reader.blocked_until = retry_from + reader.backoff.next_wait_s()
+        self._unreadable.add(reader)
+        self._session.waits.record(f"records of {reader.where}", error)
+
+    def unavailable(self) -> str:
+        """Describe the partitions without a leader or a start offset, if any. For any thread."""
+        if not (self._failures or self._unreadable):
+            return ""
+        found = [
+            str(where)
+            for where, reader in self._readers.copy().items()
+            if (reader.start is not None and reader in self._unreadable)
+            or (where.topic in self._failures and self._session.cluster.leader(where) is None)
+        ]
+        return f"{len(found)} partition(s) are unavailable: {', '.join(found[:5])}" if found else ""
 
     def clear_topic_failure(self, topic: str) -> None:
         """Clear a topic's failure state: it has metadata, and every partition has a leader."""
         if self._failures.pop(topic, None) is not None:
             self._session.waits.finish(f"topic {topic!r}")
+
+    @property
+    def has_failure(self) -> bool:
+        """Whether an error waits to be raised to the caller."""
+        return self._failure is not None
 
     def is_backing_off(self, topic: str, now: float) -> bool:
         """Whether metadata requests for this topic are backing off."""

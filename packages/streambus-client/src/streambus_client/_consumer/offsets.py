@@ -12,9 +12,17 @@ from streambus_client._network.operations import (
     RetryDeadline,
     Session,
     leader,
+    request_leader,
 )
 from streambus_client.errors import ClientError, RequestTimedOutError, error_for
-from streambus_protocol import ErrorCode, ListOffsetsRequest, OffsetQuery
+from streambus_protocol import (
+    LATEST,
+    EpochQuery,
+    ErrorCode,
+    ListOffsetsRequest,
+    OffsetForLeaderEpochRequest,
+    OffsetQuery,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Mapping, Sequence
@@ -54,7 +62,7 @@ def list_offsets(
                 by_address.setdefault(address, []).append(where)
             failure: ClientError | None = None
             for address, partitions in by_address.items():
-                error = yield from _request_offsets(
+                errors = yield from _request_offsets(
                     session,
                     address,
                     partitions,
@@ -64,13 +72,62 @@ def list_offsets(
                     stalled,
                     committed=session.committed and not uncommitted,
                 )
-                failure = error or failure
+                for failure in errors.values():
+                    if not is_temporary(failure):
+                        raise failure
             for where in found:
                 open_queries.pop(where, None)
             wait_limit_s *= 2
             if failure is not None:
                 yield retry.pause(failure)
     return found
+
+
+def is_temporary(error: ClientError) -> bool:
+    """Whether a failed lookup is worth repeating; only a producer's retry helps with corruption."""
+    return error.code != ErrorCode.CORRUPT_BATCH and (
+        error.retriable or error.code in STALE_METADATA_CODES
+    )
+
+
+def try_offsets(
+    session: Session, address: Address, queries: Mapping[TopicPartition, int], timeout_s: float
+) -> Operation[dict[TopicPartition, int | ClientError]]:
+    """Ask one leader once; return each partition's offset or error.
+
+    A time after all records yields the end offset.
+    """
+    results: dict[TopicPartition, int | ClientError] = {}
+    times = {where: query for where, query in queries.items() if query >= 0}
+    # The ends come first, or a record that arrives between the two lookups would be skipped.
+    for wanted in ({**queries, **dict.fromkeys(times, LATEST)}, times):
+        found: dict[TopicPartition, int] = {}
+        if partitions := [each for each in wanted if isinstance(results.get(each, 0), int)]:
+            errors = yield from _request_offsets(
+                session, address, partitions, wanted, found, timeout_s, (),
+                committed=session.committed,
+            )  # fmt: skip
+            results.update(errors)
+            results.update(
+                {each: at for each, at in found.items() if at >= 0 or each not in results}
+            )
+    return results
+
+
+def epoch_end(
+    session: Session, where: TopicPartition, leader_epoch: int, deadline: float
+) -> Operation[int]:
+    """The offset at which a leader epoch ended; -1 if the leader does not know it.
+
+    Raises:
+        ClientError: as for ``request_leader``.
+    """
+    request = OffsetForLeaderEpochRequest((EpochQuery(*where, leader_epoch),))
+    response = yield from request_leader(
+        session, where, request, lambda got: (got.partitions[0].error, got.partitions[0].detail),
+        deadline, repeatable=True,
+    )  # fmt: skip
+    return int(response.partitions[0].end_offset)
 
 
 def _request_offsets(
@@ -83,37 +140,33 @@ def _request_offsets(
     stalled: Collection[TopicPartition],
     *,
     committed: bool,
-) -> Operation[ClientError | None]:
-    """Send one request and fill ``found``; return a retriable error, and raise any other."""
+) -> Operation[dict[TopicPartition, ClientError]]:
+    """Send one request and fill ``found``; return the errors of the other partitions."""
     request = ListOffsetsRequest(
         tuple(OffsetQuery(where.topic, where.partition, queries[where]) for where in partitions),
         committed,
     )
-    failure: ClientError | None = None
+    errors: dict[TopicPartition, ClientError] = {}
     try:
         timeout_s = min(session.options.request_timeout_s, wait_limit_s)
         response = yield Call(address, request, timeout_s)
     except ClientError as error:
         if not error.retriable:
-            raise
+            return dict.fromkeys(partitions, error)
         session.cluster.note_response(address, came=False)
         for where in partitions:
             session.cluster.mark_stale(where.topic)
-        return error
+        return dict.fromkeys(partitions, error)
     if len(response.partitions) != len(partitions):
-        return RequestTimedOutError(
-            f"{address} returned offsets that do not match the requested partitions"
-        )
+        problem = f"{address} returned offsets that do not match the requested partitions"
+        return dict.fromkeys(partitions, RequestTimedOutError(problem))
     for where, result in zip(partitions, response.partitions, strict=True):
         if not result.error or (
             result.error == ErrorCode.OFFSET_NOT_AVAILABLE and where in stalled
         ):
             found[where] = result.offset
             continue
-        refused = error_for(result.error, str(where), result.detail or "")
-        is_corrupt = result.error == ErrorCode.CORRUPT_BATCH  # only a producer's retry can help
-        if is_corrupt or (not refused.retriable and result.error not in STALE_METADATA_CODES):
-            raise refused
-        session.cluster.mark_stale(where.topic)
-        failure = refused
-    return failure
+        errors[where] = error_for(result.error, str(where), result.detail or "")
+        if is_temporary(errors[where]):
+            session.cluster.mark_stale(where.topic)
+    return errors

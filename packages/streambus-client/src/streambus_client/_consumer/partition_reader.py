@@ -50,6 +50,7 @@ class PartitionReader:
         fetch_offset: the offset at which the next request starts.
         leader_epoch: the epoch in which a broker last accepted the fetch offset; -1 for none.
         requested_epoch: the leader epoch sent for this partition in its fetch session.
+        offline_epoch: the leader epoch in which an unresolved start first had no leader, or -1.
         generation: counts seeks and resets.
         active: whether the partition is being read, that is, neither paused by the application nor
             suspended by flow control.
@@ -79,6 +80,7 @@ class PartitionReader:
         "generation",
         "high_watermark",
         "leader_epoch",
+        "offline_epoch",
         "open",
         "out_of_range_offset",
         "place",
@@ -105,7 +107,7 @@ class PartitionReader:
         self.position = -1
         self.fetch_offset = -1
         self.generation = 0
-        self.leader_epoch = self.requested_epoch = -1
+        self.leader_epoch = self.requested_epoch = self.offline_epoch = -1
         self._paused = self._suspended = False
         self.active = True
         self.high_watermark = -1
@@ -148,7 +150,7 @@ class PartitionReader:
     def seek(self, offset: int) -> None:
         """Continue reading from ``offset``; prefetched batches are dropped."""
         self._reset()
-        self.start = None
+        self.start, self.offline_epoch = None, -1
         self.position = self.fetch_offset = offset
 
     def rewind(self, offset: int) -> None:

@@ -2,29 +2,39 @@
 
 A transaction inside a loop over this list must not commit the records that the loop has not
 reached, and ``commit`` warns about them. So the list knows the position of its outermost running
-loop, and where the last loop was left.
+loop, and where the last loop was left. After an abort, the loop ends early.
 """
 
 from __future__ import annotations
 
+from itertools import takewhile
 from operator import length_hint
 from typing import TYPE_CHECKING, Any
 
 from streambus_client._types import Record
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Callable, Iterator
 
 
 class PollIteration:
     """A running iteration over the records of one poll."""
 
-    __slots__ = ("_records", "_start", "_stop", "cursor")
+    __slots__ = ("_records", "_start", "_stop", "cursor", "may_yield")
 
     def __init__(self, records: list[Record]) -> None:
         self._records = records
         self.cursor = list.__iter__(records)
         self._start = self._stop = 0
+        self.may_yield: Callable[[Record], bool] | None = None
+
+    def continue_while(self, may_yield: Callable[[Record], bool]) -> None:
+        """End the loop at the first further record that fails a test.
+
+        Skipping records instead would misalign ``zip`` and ``enumerate``.
+        """
+        if self.may_yield is None:  # exhaust the cursor that the loop reads without a test
+            self.may_yield, self.cursor = may_yield, iter(list(self.cursor))
 
     def begin_transaction(self) -> None:
         """Start a new transaction's range of records after that of the previous transaction.
@@ -69,6 +79,8 @@ class PolledRecords(list[Record]):
         self.loop = loop = PollIteration(self)
         try:
             yield from loop.cursor
+            if loop.may_yield is not None:
+                yield from takewhile(loop.may_yield, loop.cursor)
             self._skipped_count, self._was_exhausted = None, True
         except GeneratorExit:
             self._skipped_count = length_hint(loop.cursor)

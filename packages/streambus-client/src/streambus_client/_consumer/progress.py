@@ -79,6 +79,11 @@ class Progress:
         """Whether any records after the first unfinished record are already finished."""
         return bool(self._bounds)
 
+    @property
+    def is_stored(self) -> bool:
+        """Whether the group has an offset for the partition."""
+        return self._committed.offset != UNKNOWN
+
     def _ranges(self) -> tuple[tuple[int, int], ...]:
         if not self._bounds:
             return ()

@@ -12,6 +12,7 @@ records is in progress.
 from __future__ import annotations
 
 import contextlib
+import heapq
 import math
 import sys
 from contextvars import ContextVar
@@ -94,6 +95,7 @@ class GroupCore:
         hazards: warns about calls that may lose or repeat records.
         has_passed_records: whether the program has read past unfinished records since its last
             transaction or commit.
+        is_poll_aborted: whether several records of the last poll were given up after an abort.
         transaction_input: the records read in the open transaction; None outside a transaction.
         is_delivering: whether records have been dequeued but the I/O layer has not yet confirmed
             their delivery to the application.
@@ -114,7 +116,11 @@ class GroupCore:
         self.options = options
         self._in_progress: list[Span] = []
         self._polled: PolledRecords | None = None
-        self._aborted: set[Claim] = set()  # to be rewound before the next record is delivered
+        # The partitions to rewind before the next delivery, each with a heap of aborted offsets.
+        self._aborted: dict[Claim, list[int]] = {}
+        self._retried: set[Claim] = set()  # their aborted records are not redelivered yet
+        self._unstarted: dict[Claim, bool] = {}  # whether `store_starts` has tried each
+        self.is_poll_aborted = False
         self.hazards = Hazards(core.session.warn, manual=options.manual)
         self.has_passed_records = False
         self.is_run_stopped = False
@@ -208,6 +214,7 @@ class GroupCore:
             or self.revoked
             or self.assigned
             or self._out_of_range
+            or (self._unstarted and self.due_starts())
             or self._core.fetcher.truncated
             or self.membership.changes != self._seen_changes
             or (self._revoking and not self._held_by_transaction(self._revoking))
@@ -273,6 +280,9 @@ class GroupCore:
             elif claim.start_offset == OFFSET_EXPIRED:
                 reader.paused = claim.awaits_seek = True
                 self._out_of_range[claim] = _expired_error(self.options.group, claim.where)
+            if reader.start == "latest" and not claim.awaits_seek:
+                self._unstarted[claim] = False
+                reader.set_suspended(withheld=True)
             claim.state = ClaimState.READ
         self._revoking = [each for each in membership.claims.values() if each.state is not READ]
         core.fetcher.worklists.advanced = dict.fromkeys(core.fetcher.readers.values())
@@ -297,18 +307,20 @@ class GroupCore:
     def validate_positions(self) -> Operation[None]:
         """Rewind, or report an error, if the log has lost records that the group had read.
 
-        Waits only briefly for a leaderless partition, to avoid blocking the other partitions.
+        An unavailable partition is left to the fetcher, which validates it when it returns.
         """
         claims = self.membership.claims
         gained = dict.fromkeys(claims[where] for where in self.unchecked if where in claims)
-        truncated: dict[Claim, int] = {}
+        ends: dict[Claim, int] = {}
         with contextlib.suppress(ClientError):
-            yield from find_truncated(
-                self.session, gained, self.session.clock() + FAILOVER_S, truncated
-            )
-        for claim, end in truncated.items():
+            yield from find_truncated(self.session, gained, self.session.clock() + FAILOVER_S, ends)
+        for claim in gained:
             reader = self._core.fetcher.readers.get(claim.where)
             if reader is None or reader.start is not None or reader.position != claim.start_offset:
+                continue
+            if (end := ends.get(claim)) is None:
+                reader.leader_epoch = claim.leader_epoch
+            if end is None or end == claim.start_offset:
                 continue
             if self._core.options.out_of_range != "error":
                 reader.seek(end)
@@ -324,6 +336,46 @@ class GroupCore:
         self.unchecked = [
             where for where in self.unchecked if where in claims and claims[where] not in gained
         ]
+
+    @property
+    def awaits_starts(self) -> bool:
+        """Whether any partition is withheld until its start offset is stored."""
+        return bool(self._unstarted)
+
+    def due_starts(self) -> list[Claim]:
+        """The partitions for which `store_starts` has work."""
+        readers = self._core.fetcher.readers
+        return [
+            claim
+            for claim, was_tried in self._unstarted.items()
+            if not self._is_read(claim)
+            or claim.progress.is_stored
+            or (not was_tried and claim.where in readers and readers[claim.where].start is None)
+        ]
+
+    def store_starts(self) -> Operation[None]:
+        """Commit the offsets that "latest" was resolved to, and only then read from them.
+
+        Otherwise the next owner would resolve "latest" again, and skip the unfinished records.
+        After a temporary failure, the background commits take over.
+        """
+        self.sync_positions()
+        due, is_refused = self.due_starts(), False
+        if unstored := [
+            each for each in due if self._is_read(each) and not each.progress.is_stored
+        ]:
+            try:
+                deadline = self.session.clock() + FAILOVER_S
+                yield from commit(self.session, self.membership, deadline, unstored)
+            except ClientError as error:  # the fetch reports a missing grant or an invalid seek
+                is_refused = not (error.retriable or isinstance(error, PartitionLostError))
+        for claim in due:
+            self._unstarted[claim] = True
+            if self._is_read(claim):
+                if not (is_refused or claim.progress.is_stored):
+                    continue
+                self._core.fetcher.readers[claim.where].set_suspended(withheld=False)
+            del self._unstarted[claim]
 
     def sync_positions(self) -> None:
         """Record start positions that were resolved by lookup, so that they are committed too.
@@ -365,7 +417,7 @@ class GroupCore:
             self._in_progress = [span for span in self._in_progress if span.claim is not claim]
             claim.in_progress = 0
             claim.handled.clear()
-            self._aborted.discard(claim)
+            self._aborted.pop(claim, None)
             move = claim.progress.seek if self.options.manual else claim.progress.reset
             move(UNKNOWN if reader.start is not None else reader.position)
             if claim.awaits_seek:
@@ -393,7 +445,7 @@ class GroupCore:
                 claim.progress.mark_done(start, stop)
             claim.end_processing(now)
             del self._in_progress[0]  # no call in between, at which a signal handler could raise
-        self._polled = None
+        self._polled, self.is_poll_aborted = None, False
 
     @property
     def loop(self) -> PollIteration | None:
@@ -445,18 +497,50 @@ class GroupCore:
                 self.hazards.report(hazard)
                 return
 
-    def mark_aborted(self, claims: Iterable[Claim]) -> None:
+    def mark_aborted(self, spans: Iterable[Span]) -> None:
         """Handle the abort of a transaction that covered only some of the delivered records.
 
-        The program may go on with the other records in progress, or may have left its loop. So the
+        The program may retry them, go on with other partitions, or leave its loop. So the
         unfinished records are redelivered only when the program polls again.
         """
-        self._aborted.update(claims, (span.claim for span in self._in_progress))
+        for span in self._in_progress:
+            self._aborted.setdefault(span.claim, [])
+        for claim, start, _ in spans:
+            heapq.heappush(self._aborted.setdefault(claim, []), start)
+        if (loop := self.loop) is not None:
+            loop.continue_while(self._may_process)
+
+    def _may_process(self, record: Record) -> bool:
+        claim = self.claim_in_progress(record)
+        return claim is not None and record.offset <= self._first_aborted(claim)
+
+    def _first_aborted(self, claim: Claim) -> float:
+        """The lowest aborted offset that is still unfinished; infinite if there is none."""
+        offsets = self._aborted.get(claim)
+        while offsets and claim.progress.is_finished(offsets[0]):
+            heapq.heappop(offsets)
+        return offsets[0] if offsets else math.inf
+
+    def find_overtaken(self, spans: Sequence[Span], *, reads_on: bool = False) -> Claim | None:
+        """Find a partition in which a commit of these records would pass an aborted record.
+
+        With ``reads_on``, the commit also covers all later records of every partition.
+        """
+        for claim in self._aborted:
+            if (first := self._first_aborted(claim)) == math.inf:
+                continue
+            starts = [start for each, start, stop in spans if each is claim and stop > first]
+            if min(starts) > first if starts else reads_on:
+                return claim
+        return None
 
     def rewind_aborted(self, now: float) -> None:
         """After `mark_aborted`, redeliver the unfinished records instead of finishing them."""
         if not self._aborted:
             return
+        self.is_poll_aborted = self.count_in_progress() > 1
+        self._retried = {each for each in self._retried if self.membership.owns(each)}
+        self._retried.update(claim for claim, offsets in self._aborted.items() if offsets)
         for claim in self._aborted:
             if UNKNOWN < claim.progress.done_to < claim.progress.delivered_to:
                 self.redeliver(claim, claim.progress.done_to)
@@ -531,6 +615,10 @@ class GroupCore:
             run = fetcher.take_from(reader, records_max, first=not taken)
             records_max -= len(run)
             taken += self._deliver(reader.where, run, now)
+            claim = self.membership.claims.get(reader.where) if self._retried and run else None
+            if claim is not None and claim in self._retried:
+                self._retried.remove(claim)
+                break  # another abort would end the loop before other partitions' records
         return taken
 
     def take_columns(self, now: float) -> RecordColumns | None:
@@ -797,11 +885,11 @@ class GroupCore:
                 progress = claim.progress
                 stop = min(stops.get(claim, progress.delivered_to), progress.delivered_to)
                 progress.mark_done(progress.done_to, stop)
-        yield from commit(self.session, self.membership, deadline)
+        has_stored = yield from commit(self.session, self.membership, deadline)
         if uncommitted:
             raise PartitionLostError(
                 ErrorCode.CLAIM_LOST, str(uncommitted[0]), "now assigned to another member"
-            )
+            )._with_outcome(maybe_written=has_stored)
 
 
 def _extend_unique(partitions: list[TopicPartition], more: Iterable[TopicPartition]) -> None:

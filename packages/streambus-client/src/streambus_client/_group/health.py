@@ -46,7 +46,9 @@ def describe_error(error: BaseException) -> str:
     return "".join(traceback.format_exception_only(error)).strip()[:1000]
 
 
-def member_health(membership: Membership, status: HandlerStatus, now: float) -> ConsumerHealth:
+def member_health(
+    membership: Membership, status: HandlerStatus, now: float, unavailable: str = ""
+) -> ConsumerHealth:
     """The health of a group member."""
     busy_s = membership.busy_s(now)
     partitions = [where for where in list(membership.claims) if membership.readable_claim(where)]
@@ -65,6 +67,8 @@ def member_health(membership: Membership, status: HandlerStatus, now: float) -> 
         state, reason = "stalled", "the application has not read within handler_timeout_ms"
     elif not membership.may_read(now):
         state, reason = "cut off", "no heartbeat was acknowledged within the session timeout"
+    elif partitions and unavailable:
+        state, reason = "cut off", unavailable
     elif partitions and (problem := membership.commit_problem) is not None:
         state, reason = "stalled", problem
     elif not partitions and membership.unmatched:
@@ -91,4 +95,6 @@ def standalone_health(core: ConsumerCore, unreachable: ClientError | None) -> Co
     leaderless = core.fetcher.topics_without_leader(math.inf)
     if leaderless:
         return ConsumerHealth("cut off", f"no leader of {', '.join(leaderless)}", partitions, 0.0)
+    if unavailable := core.fetcher.unavailable():
+        return ConsumerHealth("cut off", unavailable, partitions, 0.0)
     return ConsumerHealth("reading", "", partitions, 0.0)

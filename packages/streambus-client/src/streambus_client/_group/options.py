@@ -197,7 +197,7 @@ class ConsumerHealth:
     Attributes:
         state: ``reading``; ``waiting`` (all partitions are assigned to other members); ``joining``;
             ``stalled`` (the program has been processing one record for longer than a minute);
-            ``cut off`` (the brokers do not respond, or reject the consumer's requests);
+            ``cut off`` (brokers do not respond or reject requests, or a partition is unavailable);
             ``failed`` (an error ended ``run``); or ``stopped`` (``run`` has returned, or the
             consumer is closed). A queue consumer is ``waiting`` at a limit of its queue, and
             ``stalled`` only after ``handler_timeout_ms``.

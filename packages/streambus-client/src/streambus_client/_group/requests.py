@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 from streambus_client._backoff import FAILOVER_S
 from streambus_client._consumer.membership import claim_offset
+from streambus_client._consumer.offsets import epoch_end
 from streambus_client._consumer.progress import PARTITION_RANGES, SHARED_RANGES_MAX
 from streambus_client._network.controller import request_controller
 from streambus_client._network.operations import (
@@ -16,9 +17,11 @@ from streambus_client._network.operations import (
     Operation,
     Pause,
     Session,
+    WriteOutcome,
     connect_timeout_s,
     has_leader_changed,
     leader,
+    refresh_metadata,
     request_leader,
 )
 from streambus_client._types import TopicPartition
@@ -31,9 +34,7 @@ from streambus_client.errors import (
 from streambus_protocol import (
     COORDINATION_TOPIC,
     CommitOffsetsRequest,
-    EpochQuery,
     ErrorCode,
-    OffsetForLeaderEpochRequest,
     coordination_partition,
 )
 
@@ -42,7 +43,6 @@ if TYPE_CHECKING:
 
     from streambus_client._consumer.membership import Claim, Membership
     from streambus_client._consumer.progress import Committable
-    from streambus_protocol import OffsetForLeaderEpochResponse
 
 HEARTBEAT_GRACE_S = 1.5
 """The grace period for a heartbeat response, doubled after each failure.
@@ -144,28 +144,24 @@ def find_truncated(
         session: the client's session.
         claims: the assigned partitions that the member has started reading.
         deadline: when to give up, in seconds.
-        found: receives, for each truncated partition, the offset up to which the log is unchanged.
+        found: receives, for each available partition, how much of the committed offset is valid.
 
     Raises:
         ClientError: as for ``request_leader``.
     """
+    cluster, queried = session.cluster, []
     for claim in claims:
         if claim.start_offset <= 0 or claim.leader_epoch < 0:
-            continue
-        yield from leader(session, claim.where, deadline)
-        if session.cluster.leader_epoch(claim.where) == claim.leader_epoch:
-            continue
-        request = OffsetForLeaderEpochRequest((EpochQuery(*claim.where, claim.leader_epoch),))
-        response = yield from request_leader(
-            session, claim.where, request, _epoch_code, deadline, repeatable=True
-        )
-        end = response.partitions[0].end_offset
-        if 0 <= end < claim.start_offset:
-            found[claim] = end
-
-
-def _epoch_code(response: OffsetForLeaderEpochResponse) -> tuple[int, str | None]:
-    return response.partitions[0].error, response.partitions[0].detail
+            found[claim] = claim.start_offset
+        else:
+            queried.append(claim)
+    if topics := {each.where.topic for each in queried if cluster.leader(each.where) is None}:
+        yield from refresh_metadata(session, sorted(topics), deadline)
+    for claim in [each for each in queried if cluster.leader(each.where) is not None]:
+        end = -1
+        if cluster.leader_epoch(claim.where) != claim.leader_epoch:
+            end = yield from epoch_end(session, claim.where, claim.leader_epoch, deadline)
+        found[claim] = end if 0 <= end < claim.start_offset else claim.start_offset
 
 
 def leave(session: Session, membership: Membership) -> Operation[None]:
@@ -185,8 +181,10 @@ def commit(
     membership: Membership,
     deadline: float,
     only: Iterable[Claim] | None = None,
-) -> Operation[None]:
-    """Commit the records finished since the last commit.
+) -> Operation[bool]:
+    """Commit the records finished since the last commit; return whether there were any.
+
+    An error's ``maybe_written`` tells whether any partition's offset may have been stored.
 
     Raises:
         PartitionLostError: some partitions were reassigned; the others are committed.
@@ -199,12 +197,22 @@ def commit(
         yield Pause(_COMMIT_POLL_S)
     ready = dict(membership.pending_commits(only))
     if not ready:
-        return
+        return False
     try:
         membership.committing = True
+        yield from _commit_ready(session, membership, ready, deadline)
+    finally:
+        membership.committing = False
+    return True
+
+
+def _commit_ready(
+    session: Session, membership: Membership, ready: Mapping[Claim, Committable], deadline: float
+) -> Operation[None]:
+    with WriteOutcome() as outcome:
         errors = check_ranges(ready)
         if fitting := {claim: each for claim, each in ready.items() if claim not in errors}:
-            errors |= yield from _send_commit(session, membership, fitting, deadline)
+            errors |= yield from _send_commit(session, membership, fitting, deadline, outcome)
         reduced = {
             claim: claim.progress.reduced(ready[claim])
             for claim, error in errors.items()
@@ -216,12 +224,10 @@ def commit(
             problem = f"some finished records are not committed: {errors[next(iter(reduced))]}"
             if membership.commit_problem is None:
                 session.warn(problem)
-            errors |= yield from _send_commit(session, membership, reduced, deadline)
+            errors |= yield from _send_commit(session, membership, reduced, deadline, outcome)
         membership.commit_problem = problem
-    finally:
-        membership.committing = False
-    if errors:
-        raise errors.popitem()[1]
+        if errors:
+            raise errors.popitem()[1]
 
 
 def check_ranges(ready: Mapping[Claim, Committable]) -> dict[Claim, ClientError]:
@@ -240,7 +246,11 @@ def check_ranges(ready: Mapping[Claim, Committable]) -> dict[Claim, ClientError]
 
 
 def _send_commit(
-    session: Session, membership: Membership, ready: Mapping[Claim, Committable], deadline: float
+    session: Session,
+    membership: Membership,
+    ready: Mapping[Claim, Committable],
+    deadline: float,
+    outcome: WriteOutcome,
 ) -> Operation[dict[Claim, ClientError]]:
     """Send one commit; return the error of each refused partition."""
     offsets = []
@@ -248,7 +258,16 @@ def _send_commit(
         claim.progress.on_commit_sent()
         offsets.append(claim_offset(claim, stored, membership.leader_epoch_of(claim.where)))
     request = CommitOffsetsRequest(membership.group, membership.member_id, tuple(offsets))
-    response = yield from request_coordinator(session, membership.group, request, deadline)
+    retries: list[None] = []
+    try:
+        response = yield from request_leader(
+            session, coordinator_of(membership.group), request, attrgetter("error", "detail"),
+            deadline, repeatable=True, on_failure=partial(retries.append, None),
+        )  # fmt: skip
+    except ClientError as error:
+        outcome.maybe_written |= error.maybe_written
+        raise
+    outcome.maybe_written |= bool(retries) or not all(each.error for each in response.claims)
     errors: dict[Claim, ClientError] = {}
     for (claim, stored), result in zip(ready.items(), response.claims, strict=True):
         if result.error:

@@ -18,7 +18,12 @@ from streambus_client._network.operations import Operation, Pause
 from streambus_client._producer.plain_sends import in_any_block
 from streambus_client._producer.transactions import ConsumedOffsets
 from streambus_client._types import Record
-from streambus_client.errors import InvalidArgumentError, PartitionLostError, TransactionStateError
+from streambus_client.errors import (
+    InvalidArgumentError,
+    PartitionLostError,
+    TransactionAbortedError,
+    TransactionStateError,
+)
 from streambus_protocol import ErrorCode
 
 if TYPE_CHECKING:
@@ -68,6 +73,9 @@ class TransactionInput:
         if not in_any_block():
             self._group.hazards.report(Hazard.FOREIGN_POLL)
         self._group.check_loop()
+        if not self._has_polled:
+            self.take()
+            self._overtaken = self._group.find_overtaken(self._spans, reads_on=True)
         self._has_polled = True
         self.take()
 
@@ -78,6 +86,7 @@ class TransactionInput:
     def _init_state(self, group: GroupCore, spans: list[Span]) -> None:
         self._group = group
         self._spans = spans
+        self._overtaken: Claim | None = None
         self._stored: dict[Claim, Committable] = {}
         self._blocks_commits = self._has_polled = False
 
@@ -93,6 +102,8 @@ class TransactionInput:
 
         Raises:
             PartitionLostError: one of the partitions was reassigned.
+            TransactionAbortedError: an earlier record was aborted, and must be committed first.
+            TransactionStateError: the input was given up by an earlier abort.
             BrokerError: the commit would have too many finished ranges.
         """
         group = self._group
@@ -108,6 +119,11 @@ class TransactionInput:
             and self._is_inferred()
             and all(claim.progress.covers(start, stop) for claim, start, stop in self._spans)
         ):
+            if group.is_poll_aborted:
+                raise TransactionStateError(
+                    "the records of the last poll will be redelivered after an abort, so their"
+                    " output would be written twice: poll again first"
+                )
             group.hazards.report(Hazard.NO_INPUT)
         spans: dict[Claim, list[tuple[int, int]]] = {}
         for claim, start, stop in self._spans:
@@ -116,6 +132,9 @@ class TransactionInput:
             if membership.claims.get(claim.where) is not claim:
                 detail = "now assigned to another member"
                 raise PartitionLostError(ErrorCode.CLAIM_LOST, str(claim.where), detail)
+        if overtaken := self._overtaken or group.find_overtaken(self._spans):
+            detail = "an earlier record's transaction was aborted, and must commit first"
+            raise TransactionAbortedError(ErrorCode.TRANSACTION_ENDED, str(overtaken.where), detail)
         self._stored = {claim: claim.progress.after(each) for claim, each in spans.items()}
         if errors := check_ranges(self._stored):
             raise errors.popitem()[1]
@@ -144,6 +163,9 @@ class TransactionInput:
         if group.has_passed_records and self._is_inferred():
             group.hazards.report(Hazard.EARLIER_INPUTS)
         group.has_passed_records = False
+        if not committed and type(self) is TransactionInput and self._is_inferred():
+            self.take()
+            group.is_poll_aborted |= sum(stop - start for _, start, stop in self._spans) > 1
         if committed is None:
             self.on_unknown_outcome(now)
         elif committed:
@@ -222,12 +244,12 @@ class _PartialInput(TransactionInput):
         """Do not add unselected records to the transaction; they stay in progress."""
 
     def on_aborted(self, now: float) -> None:
-        self._group.mark_aborted(span.claim for span in self._spans)
+        self._group.mark_aborted(self._spans)
         self._end(now)
 
     def on_unknown_outcome(self, now: float) -> None:
         super().on_unknown_outcome(now)
-        self._group.mark_aborted(())
+        self._group.mark_aborted(self._spans)
 
 
 class _ExplicitInput(_PartialInput):

@@ -3,7 +3,7 @@
 import contextlib
 import sys
 import time
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from functools import partial
 from typing import Annotated, NamedTuple
 
@@ -26,9 +26,11 @@ from streambus_client._cli._positions import LastRecords, StartPosition
 from streambus_client._cli._profile import profile
 from streambus_client._cli._record_reader import (
     batches_until,
+    find_offsets,
     first_records,
     poll_group,
     seek_from_end,
+    split_partitions,
     tail_first,
 )
 from streambus_client._cli._record_writer import (
@@ -171,13 +173,30 @@ def consume(
             consumer.subscribe(names)
             if any(map(is_pattern, topics)):
                 on_idle = _TopicWatcher(consumer, topics, names, brokers, timeout_s)
-        ends = consumer.latest() if stop_at is None else consumer.offsets_at(stop_at)
-        if isinstance(requested.place, int):
-            _warn_if_beyond(requested.place, ends)
-        if isinstance(requested.place, LastRecords):
-            seek_from_end(consumer, ends, requested.place.records)
-        bounded = ends if exit_at_end or stop_at is not None else None
-        batches = batches_until(consumer, bounded, on_idle)
+
+        def begin(partitions: list[TopicPartition]) -> dict[TopicPartition, int]:
+            found = find_offsets(consumer, partitions, "latest" if stop_at is None else stop_at)
+            if isinstance(requested.place, int):
+                _warn_if_beyond(requested.place, found)
+            if isinstance(requested.place, LastRecords):
+                seek_from_end(consumer, found, requested.place.records)
+            return found
+
+        def read(*, is_bounded: bool) -> Iterator[RecordColumns]:
+            if is_bounded:
+                yield from batches_until(consumer, ends, on_idle)
+            if offline:
+                consumer.resume(*offline)
+                if is_bounded:
+                    yield from batches_until(consumer, begin(offline), on_idle)
+            if not is_bounded:
+                yield from batches_until(consumer, None, on_idle)
+
+        available, offline = split_partitions(consumer)
+        if offline:
+            consumer.pause(*offline)  # a read up to the others' ends would discard their records
+        ends = begin(available)
+        batches = read(is_bounded=exit_at_end or stop_at is not None)
         if tail is not None:
             batches = tail_first(consumer, ends, tail, batches)
         batches = first_records(batches, count)
