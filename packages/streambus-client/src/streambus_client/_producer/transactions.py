@@ -25,6 +25,7 @@ from streambus_client._network.operations import (
     NO_RESPONSE,
     Operation,
     Session,
+    WriteOutcome,
     leader,
     request_leader,
 )
@@ -34,7 +35,6 @@ from streambus_client._producer.transaction_ids import GroupMember, TransactionI
 from streambus_client._producer.turns import Turns
 from streambus_client._types import TopicPartition
 from streambus_client.errors import (
-    BrokerError,
     BrokerUnreachableError,
     CertificateRefusedError,
     ClientError,
@@ -251,7 +251,8 @@ class TransactionCore:
             detail = "the transaction was open for too long; begin a new one"
             raise TransactionAbortedError(ErrorCode.TRANSACTION_ENDED, "the transaction", detail)
         if self._sequencer is None:
-            yield from self._new_sequencer(deadline)
+            with WriteOutcome():  # the commit is not sent yet
+                yield from self._new_sequencer(deadline)
         self._commit_sent, sent = True, self._now()
         try:
             yield from self._end(consumed, deadline, commit=True)
@@ -259,11 +260,16 @@ class TransactionCore:
             raise uncertain_error(error) from error
         except (BrokerUnreachableError, CertificateRefusedError) as error:
             raise uncertain_error(error) from error
-        except BrokerError as error:
-            # An earlier attempt may have been executed.
-            if error.retriable or self._since_s(sent) > OUTCOME_KNOWN_S:
+        except ClientError as error:
+            # Only these two refusals prove that no earlier attempt was executed.
+            is_decided = isinstance(error, TransactionAbortedError | PartitionLostError)
+            if (
+                error.retriable
+                or (error.maybe_written and not is_decided)
+                or self._since_s(sent) > OUTCOME_KNOWN_S
+            ):
                 raise uncertain_error(error) from error
-            raise
+            raise error._with_outcome(maybe_written=False) from error.__cause__
 
     def _now(self) -> tuple[float, int]:
         """Read the monotonic and wall clocks; the monotonic clock stops during system suspend."""
