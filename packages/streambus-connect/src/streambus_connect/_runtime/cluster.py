@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 from streambus_client import Admin, Consumer, Producer, TopicPartition
-from streambus_client.errors import TopicNotFoundError
+from streambus_client.errors import NotAllowedError, TopicNotFoundError
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -72,6 +72,20 @@ def retained_offsets(admin: Admin, *topics: str) -> dict[TopicPartition, range]:
         for topic in topics
         for each in admin.offsets(topic)
     }
+
+
+def available_offsets(admin: Admin, *topics: str) -> dict[TopicPartition, range | None]:
+    """Like `retained_offsets`, but an unavailable partition has None instead of being awaited."""
+    try:
+        return {
+            TopicPartition(topic, each.partition): (
+                None if each.latest < 0 else range(each.earliest, each.latest)
+            )
+            for topic in topics
+            for each in admin.describe_topic(topic).partitions
+        }
+    except NotAllowedError:  # an ACL may deny the topic's settings
+        return dict(retained_offsets(admin, *topics))
 
 
 def ensure_topic(admin: Admin, name: str, **options: Any) -> TopicDescription:

@@ -7,12 +7,12 @@ from typing import TYPE_CHECKING
 from streambus_client import dead_letter_forms
 from streambus_client.errors import RecordTooLargeError
 from streambus_connect._plugin import Position
-from streambus_connect._runtime.cluster import retained_offsets
+from streambus_connect._runtime.cluster import available_offsets, retained_offsets
 from streambus_connect._runtime.positions import advanced, positions_after, select, verified_offsets
-from streambus_connect.errors import FatalError, GapError, InvalidRecordError
+from streambus_connect.errors import ConnectError, FatalError, GapError, InvalidRecordError
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Iterable, Mapping
 
     from streambus_client import Producer, Record, RecordColumns, TopicPartition
     from streambus_connect._config.options import SinkOptions
@@ -37,21 +37,35 @@ def invalid_record_error(topic: str, partition: int, offset: int, reason: str) -
     )
 
 
-def verify_positions(task: Task, positions: Positions) -> None:
-    """Raise `GapError` unless each partition continues at its position."""
-    retained = retained_offsets(task.admin, *{where.topic for where in positions})
+def verify_positions(task: Task, positions: Positions, *, may_skip: bool = False) -> Positions:
+    """Raise `GapError` unless each partition continues at its position.
+
+    With ``may_skip``, the positions of unavailable partitions are returned unverified.
+    """
+    topics = {where.topic for where in positions}
+    retained: Mapping[TopicPartition, range | None] = (
+        available_offsets(task.admin, *topics)
+        if may_skip
+        else retained_offsets(task.admin, *topics)
+    )
+    skipped = {}
     for where, position in positions.items():
-        offsets = retained.get(where, range(0))
+        if (offsets := retained.get(where, range(0))) is None:
+            skipped[where] = position
+            continue
         if position.offset < offsets.start:
             lost = f"offsets {position.offset} to {offsets.start - 1} of {where}"
             raise gap_error(task, f"{lost} were deleted before the sink read them", where)
         if position.offset > offsets.stop:
             raise _recreated_error(task, where, position)
-    ranges = {where: verified_offsets(each) for where, each in positions.items()}
+    ranges = {
+        where: verified_offsets(each) for where, each in positions.items() if where not in skipped
+    }
     for batch in task.cluster.read(ranges):
         [(where, found)] = positions_after([batch]).items()
         if advanced(found, positions[where].offset) != positions[where]:
             raise _recreated_error(task, where, positions[where])
+    return skipped
 
 
 def initial_positions(
@@ -60,7 +74,7 @@ def initial_positions(
     """The configured starts of partitions. Raises `GapError` if the topic does not have one."""
     offsets = {where: options.initial_offset(*where) for where in partitions}
     positions = {where: Position(each) for where, each in offsets.items() if each is not None}
-    verify_positions(task, positions)
+    verify_positions(task, positions, may_skip=True)  # a fetch also detects a missing offset
     return positions
 
 
@@ -80,15 +94,18 @@ class Destination:
         self._sink = sink
         self._producer = producer
         self.stored: dict[TopicPartition, Position] = {}
+        self._unverified: dict[TopicPartition, Position] = {}
 
     def load(self, partitions: list[TopicPartition]) -> Positions:
         """Read and verify the stored positions of newly assigned partitions."""
         found = self._sink.positions(partitions)
         self._sink.recover(partitions)
         positions = {where: found[where] for where in partitions if where in found}
-        verify_positions(self._task, positions)
+        skipped = verify_positions(self._task, positions, may_skip=True)
         for where in partitions:
             self.stored.pop(where, None)
+            self._unverified.pop(where, None)
+        self._unverified |= skipped
         self.stored |= positions
         return positions
 
@@ -99,6 +116,11 @@ class Destination:
             FatalError: A record is invalid, and there is no dead letter topic. The records before
                 it are written.
         """
+        for where, position in list(self._unverified.items()):
+            if target.get(where, position) != position:  # the partition is available again
+                if verify_positions(self._task, {where: position}, may_skip=True):
+                    raise ConnectError(f"cannot verify the position in {where}: it is unavailable")
+                del self._unverified[where]
         pending = [(batches, target)]
         if self._sink.writes_by_topic:
             by_topic: dict[str, list[RecordColumns]] = {where.topic: [] for where in target}

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 from streambus_client import GiveUp, Postpone, Retry, RetryAfter
 from streambus_connect._plugin import Position
 from streambus_connect._runtime.checkpoints import checkpoint_topic
-from streambus_connect._runtime.cluster import ensure_topic, retained_offsets
+from streambus_connect._runtime.cluster import available_offsets, ensure_topic, retained_offsets
 from streambus_connect._runtime.destination import (
     gap_error,
     initial_positions,
@@ -127,7 +127,8 @@ class _Attempt:
         keys = {where: _key(where) for where in partitions if self._options.reads(where.topic)}
         begun = begun_partitions(task, partitions)
         offsets = consumer.committed()
-        verify_positions(task, {each: Position(offsets[each]) for each in keys if each in offsets})
+        positions = {each: Position(offsets[each]) for each in keys if each in offsets}
+        verify_positions(task, positions, may_skip=True)  # a fetch also detects a missing offset
         for where, offset in offsets.items():
             initial_offset = self._options.initial_offset(*where)
             if where in keys and where not in begun and initial_offset not in (None, offset):
@@ -139,10 +140,13 @@ class _Attempt:
                 task, f"{lost[0]} was re-created, or the group has lost its offset", lost[0]
             )
         if new:
-            retained = retained_offsets(task.admin, *{where.topic for where in new})
+            retained = available_offsets(task.admin, *{where.topic for where in new})
             initial = initial_positions(task, self._options, new)
             for where in new:
-                consumer.seek(*where, initial.get(where, Position(retained[where].start)).offset)
+                if where in initial:
+                    consumer.seek(*where, initial[where].offset)
+                elif (available := retained[where]) is not None:
+                    consumer.seek(*where, available.start)
             consumer.commit()
             offsets = consumer.committed()
         if added := [key for where, key in keys.items() if where in offsets and where not in begun]:

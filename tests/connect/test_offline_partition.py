@@ -1,0 +1,33 @@
+"""A sink that starts while a partition is offline writes the others, and that one later."""
+
+from streambus_broker import EmbeddedBroker
+from streambus_client import TopicPartition
+from tests.connect.events import SINK, Events, numbers
+from tests.connect.pipeline import Pipeline
+from tests.support.waiting import wait_until
+
+
+def test_a_restarted_sink_does_not_wait_for_an_offline_partition(tmp_path):
+    events = Events(tmp_path)
+    with EmbeddedBroker() as first, Pipeline(first, tmp_path) as pipeline:
+        admin, sink = pipeline.admin, pipeline.sink(type=SINK, path=events.path, topics=["two"])
+        admin.create_topic("two", partitions=2, replication_factor=1)
+        for number in (0, 1):
+            pipeline.produce("two", numbers(number, number + 1), partition=number)
+        running = pipeline.start(sink)
+        running.wait_for_records(2)
+        running.stop()
+        for number in (0, 1):
+            pipeline.produce("two", numbers(number + 2, number + 3), partition=number)
+        second = {"node_id": 2, "join": first.address, "data_dir": str(tmp_path / "second")}
+        with EmbeddedBroker(**second):
+            wait_until(lambda: len(first.broker.node.state.live_brokers) == 2)
+            admin.reassign({TopicPartition("two", 1): (2,)})
+            wait_until(lambda: admin.describe_topic("two").partitions[1].replicas == (2,))
+        wait_until(lambda: first.broker.node.state.topics["two"].partitions[1].leader < 0)
+        running = pipeline.start(sink)
+        running.wait_for_records(1)
+        with EmbeddedBroker(**second):
+            running.wait_for_records(2)
+            running.stop()
+    assert sorted(events.values()) == numbers(4)
