@@ -14,35 +14,17 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from msgspec import Struct, field
-
 from streambus_connect._postgres.settings import PostgresSettings, matches
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 
+    from streambus_connect._postgres.position import Lineage, Place
     from streambus_connect._postgres.shapes import Field
     from streambus_connect._postgres.tables import Table
 
-Place = tuple[int, int]
-"""A table's OID, and a column's number or `WHOLE`."""
 WHOLE = 0
-
-
-class Lineage(Struct, omit_defaults=True):
-    """What a position stores about exclusions.
-
-    Attributes:
-        origins: The places to which each excluded name has applied.
-        aliases: The origin of each withheld name. Names survive a dump and restore; OIDs do not.
-        published: The OIDs and former names of tables that were read until they were excluded.
-        seen: The OIDs of all tables except partitions; None before the first look.
-    """
-
-    origins: dict[str, list[Place]] = field(default_factory=dict)
-    aliases: dict[str, str] = field(default_factory=dict)
-    published: list[tuple[int, str]] = field(default_factory=list)
-    seen: list[int] | None = None
+"""The column number that stands for a whole table."""
 
 
 def possible_names(

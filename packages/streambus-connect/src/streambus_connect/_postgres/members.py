@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from streambus_connect._plugin import Context, Finding, TableState
 from streambus_connect._postgres.catalog import has_older_rows, read_labels
 from streambus_connect._postgres.checks import slot_findings
-from streambus_connect._postgres.position import Member, Missed, Position, snapshot_remedy
+from streambus_connect._postgres.position import Member, Missed, Place, Position, snapshot_remedy
 from streambus_connect._postgres.settings import PostgresSettings, matches
 from streambus_connect._postgres.shapes import Drift, Published
 
@@ -23,7 +23,6 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from streambus_connect._postgres.connection import Connection
-    from streambus_connect._postgres.exclusions import Place
     from streambus_connect._postgres.publication import Publication
     from streambus_connect._postgres.tables import Table
 

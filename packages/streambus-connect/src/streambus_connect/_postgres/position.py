@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING, Literal, NamedTuple, get_args
 import msgspec
 from msgspec import Struct, field
 
-from streambus_connect._postgres.exclusions import Lineage
 from streambus_connect._postgres.pgoutput import Begin, Change, format_lsn, parse_lsn
 from streambus_connect._postgres.shapes import Shape  # noqa: TC001 - msgspec resolves annotations
 from streambus_connect.errors import FatalError, GapError
@@ -19,6 +18,8 @@ if TYPE_CHECKING:
     from streambus_connect._plugin import Json
     from streambus_connect._postgres.settings import PostgresSettings
 
+Place = tuple[int, int]
+"""A table's OID, and a column's number or 0."""
 Missed = Literal[
     "events", "key", "truncate", "partition", "repeat", "alter", "attach", "rename", "detach"
 ]
@@ -77,6 +78,22 @@ class Member(Struct, omit_defaults=True):
     def continues(self, earlier: Member) -> bool:
         """Whether this is the same table, published without interruption."""
         return (self.oid, self.entry, self.omitted) == (earlier.oid, earlier.entry, earlier.omitted)
+
+
+class Lineage(Struct, omit_defaults=True):
+    """What a position stores about exclusions.
+
+    Attributes:
+        origins: The places to which each excluded name has applied.
+        aliases: The origin of each withheld name. Names survive a dump and restore; OIDs do not.
+        published: The OIDs and former names of tables that were read until they were excluded.
+        seen: The OIDs of all tables except partitions; None before the first look.
+    """
+
+    origins: dict[str, list[Place]] = field(default_factory=dict)
+    aliases: dict[str, str] = field(default_factory=dict)
+    published: list[tuple[int, str]] = field(default_factory=list)
+    seen: list[int] | None = None
 
 
 class Position(Struct, kw_only=True):

@@ -15,8 +15,8 @@ from psycopg.sql import quote
 from streambus_connect._plugin import Context, Finding
 from streambus_connect._postgres.catalog import read_definition, read_layouts
 from streambus_connect._postgres.connection import Connection, identifier
-from streambus_connect._postgres.exclusions import Exclusions, Lineage
-from streambus_connect._postgres.position import Position, gap_error
+from streambus_connect._postgres.exclusions import Exclusions
+from streambus_connect._postgres.position import Lineage, Position, gap_error
 from streambus_connect._postgres.records import outbox_columns, topic_suffix
 from streambus_connect._postgres.settings import PostgresSettings, default_name, is_name, matches
 from streambus_connect._postgres.tables import Table, read_tables

@@ -19,10 +19,10 @@ import msgspec
 from streambus_connect._plugin import Context, Finding, Json, Limits, Reset, Source, SourceRecord
 from streambus_connect._postgres.checks import column_findings, server_findings, slot_findings
 from streambus_connect._postgres.connection import Connection, UndefinedObjectError
-from streambus_connect._postgres.exclusions import Lineage
 from streambus_connect._postgres.members import Members
 from streambus_connect._postgres.position import (
     DebeziumOffset,
+    Lineage,
     Position,
     StartError,
     parse_position,
