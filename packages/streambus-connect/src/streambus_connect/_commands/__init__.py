@@ -107,7 +107,7 @@ def reset(
     ] = None,
     snapshot: Annotated[bool, typer.Option("--snapshot", help="Source: copy tables.")] = False,
     drop: Annotated[bool, typer.Option("--drop-slot", help="Source: release its WAL.")] = False,
-    gap: Annotated[bool, typer.Option("--accept-gap", help="Source: skip lost data.")] = False,
+    gap: Annotated[bool, typer.Option("--accept-gap", help="Accept lost data.")] = False,
     yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not prompt.")] = False,
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Only show the change.")] = False,
     output: _Output = Output.table,

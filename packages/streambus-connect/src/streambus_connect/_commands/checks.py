@@ -86,9 +86,7 @@ class _Check:
             self._topics = {each.name for each in task.admin.list_topics()}
         self._needs("join", task.connector.group)
         self._writes(STATUS_TOPIC)
-        if not issubclass(task.connector.plugin, Sink):
-            self._needs("read", checkpoint_topic(task.connector.name))
-            self._writes(checkpoint_topic(task.connector.name))
+        self._checkpoints()
         if options.dead_letters is not None:
             self._writes(options.dead_letters)
         with self._step(), task.plugin() as plugin:
@@ -101,6 +99,17 @@ class _Check:
             Finding(task.display(problem), task.display(remedy), is_error)
             for problem, remedy, is_error in dict.fromkeys(self._findings)
         ]
+
+    def _checkpoints(self) -> None:
+        """An exactly-once sink works without its checkpoint topic, but notices less."""
+        connector, count = self._task.connector, len(self._findings)
+        self._needs("read", checkpoint_topic(connector.name))
+        self._writes(checkpoint_topic(connector.name))
+        if issubclass(connector.plugin, Sink):
+            self._findings[count:] = [
+                Finding(f"{problem}, so a restored destination may not catch up", remedy, False)
+                for problem, remedy, _ in self._findings[count:]
+            ]
 
     @contextmanager
     def _step(self, remedy: str = "") -> Iterator[None]:

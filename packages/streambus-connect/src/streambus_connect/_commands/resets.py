@@ -17,6 +17,7 @@ from streambus_connect._commands.output import PARTLY_DONE, Output, print_messag
 from streambus_connect._commands.statuses import current_statuses, read_reports
 from streambus_connect._plugin import Position, Reset, Sink, Source
 from streambus_connect._runtime.checkpoints import Checkpoints, stored_position
+from streambus_connect._runtime.coverage import Coverage
 from streambus_connect._runtime.progress import group_offsets, input_topics
 from streambus_connect.errors import ConfigError, ConnectError, FatalError, OutageError
 
@@ -121,7 +122,27 @@ class ResetCommand:
         return [row | {"after": position}]
 
     def _sink(self, session: Session, task: Task, sink: Any) -> _Rows:
-        offsets, before = self._offsets(task), group_offsets(task)
+        if not isinstance(sink, Sink):
+            return self._move(session, task, sink, self._offsets(task, self.to))
+        offsets = self._offsets(task, "latest" if self.gap else self.to)
+        with task.cluster.producer() as producer:
+            coverage = Coverage(task, producer)
+            coverage.load(offsets)
+            if self.gap:
+                rows = [{"topic": x.table, "accepted": x.problem} for x in task.context.tables]
+                if not rows:
+                    raise typer.BadParameter("the sink has no stale table; use --to to move it")
+                self._confirm(session, rows)
+            else:
+                rows = self._move(session, task, sink, offsets)
+            if not self.dry_run:
+                coverage.accept(offsets)
+        return rows
+
+    def _move(
+        self, session: Session, task: Task, sink: Any, offsets: dict[TopicPartition, int]
+    ) -> _Rows:
+        before = group_offsets(task)
         task.admin.reset_group(task.connector.group, offsets, validate_only=True)
         old = sink.positions(list(offsets)) if isinstance(sink, Sink) else {}
         before |= {where: each.offset for where, each in old.items()}
@@ -136,8 +157,8 @@ class ResetCommand:
                 raise typer.Exit(PARTLY_DONE) from None
         return rows
 
-    def _offsets(self, task: Task) -> dict[TopicPartition, int]:
-        to = self.to or ""
+    def _offsets(self, task: Task, to: str | None) -> dict[TopicPartition, int]:
+        to = to or ""
         if to not in _ENDS and not re.fullmatch(r"[0-9]{1,19}|@.*", to):
             raise typer.BadParameter("a sink takes --to earliest, latest, an offset or @TIME")
         at = Timestamp(time_ms(to[1:], "--to")) if to.startswith("@") else None

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 import pyarrow as pa
+from deltalake import QueryBuilder
 
 from streambus_connect._lake.tables import to_tables
 from streambus_connect._rows.changes import Change, Effect, merge, refuse
@@ -55,8 +56,11 @@ def _quoted(name: str) -> str:
 
 def merge_into(
     table: DeltaTable, rows: Any, effects: list[Effect], properties: CommitProperties
-) -> None:
-    """Apply the effects. The library commits nothing if they change no row."""
+) -> list[Effect]:
+    """Apply the effects, and return the partial ones that had no row to update.
+
+    The library commits nothing if they change no row.
+    """
     source = {
         "deletes": pa.array([each.row is None for each in effects]),
         "inserts": pa.array([each.row is not None and not each.is_partial for each in effects]),
@@ -81,4 +85,18 @@ def merge_into(
         commit_properties=properties,
     )
     merger.when_matched_delete("s.deletes").when_matched_update(updated)
-    merger.when_not_matched_insert(inserted, "s.inserts").execute()
+    counts = merger.when_not_matched_insert(inserted, "s.inserts").execute()
+    written = counts["num_target_rows_updated"] + counts["num_target_rows_inserted"]
+    is_complete = written >= sum(each.row is not None for each in effects)
+    return [] if is_complete else _unmatched(table, rows, effects)
+
+
+def _unmatched(table: DeltaTable, rows: Any, effects: list[Effect]) -> list[Effect]:
+    keys = rows.select(list(effects[0].key))
+    pairs = zip(keys.to_pylist(), effects, strict=True)
+    partial = {repr(key): each for key, each in pairs if each.is_partial}
+    query = f"SELECT {', '.join(map(_quoted, keys.column_names))} FROM t"  # noqa: S608 - quoted
+    for batch in QueryBuilder().register("t", table).execute(query):
+        for key in pa.record_batch(batch).cast(keys.schema).to_pylist():
+            partial.pop(repr(key), None)
+    return list(partial.values())

@@ -16,6 +16,7 @@ from streambus_connect._lake.settings import DeltaSettings  # noqa: TC001 - the 
 from streambus_connect._lake.sink import LakeSink, chunks_of
 from streambus_connect._lake.store import outage
 from streambus_connect._lake.tables import to_tables
+from streambus_connect._rows.absent import absent_after
 from streambus_connect.errors import ConfigError, ConflictError, InvalidRecordError
 
 if TYPE_CHECKING:
@@ -103,7 +104,10 @@ class DeltaSink(LakeSink):
                 if table.position(where) != old.get(where):
                     raise ConflictError(f"another writer has moved the position of {where}")
             try:
-                table.write(*self._convert(table, batches), new)
+                rows, effects = self._convert(table, batches)
+                unmatched, absent = table.write(rows, effects, new), self.context.absent_rows
+                for topic in {each.topic for each in batches}:
+                    absent[topic] = absent_after(absent.get(topic), effects, unmatched)
                 return
             except CommitFailedError:
                 if not attempts_left:

@@ -82,11 +82,15 @@ class Table:
                 return Position(offset, fingerprint or 0)
         return self._unstored.get(where)
 
-    def write(self, rows: Any, effects: list[Effect], positions: Positions) -> None:
-        """Commit rows and positions, or raise `CommitFailedError` if the snapshot is outdated."""
+    def write(self, rows: Any, effects: list[Effect], positions: Positions) -> list[Effect]:
+        """Commit rows and positions, or raise `CommitFailedError` if the snapshot is outdated.
+
+        Returns:
+            The partial effects that had no row to update.
+        """
         if self._delta is None and not rows.num_columns:
             self._unstored |= positions
-            return
+            return []
         self.store.prepare()
         delta = self._with_columns(rows.schema)
         for name in delta.metadata().partition_columns:
@@ -97,12 +101,12 @@ class Table:
             for pair in zip(self._ids(where), position, strict=True)
         ]
         version, properties = delta.version(), CommitProperties(app_transactions=transactions)
-        if effects:
-            merge_into(delta, rows, effects, properties)
+        unmatched = merge_into(delta, rows, effects, properties) if effects else []
         if delta.version() == version:
             appended = self.schema().empty_table() if effects else rows
             write_deltalake(delta, appended, mode="append", commit_properties=properties)
         self.sync()
+        return unmatched
 
     def _with_columns(self, schema: Any) -> DeltaTable:
         """Create, widen or extend the table. A retry would pass over a rival's positions unseen."""

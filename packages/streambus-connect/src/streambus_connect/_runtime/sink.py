@@ -1,7 +1,7 @@
 """One attempt of an exactly-once sink: collect records, and write them with their positions.
 
 The destination's positions decide where to read. The group only distributes the partitions; its
-offsets supply the lag, and the start of a partition that the destination does not know.
+offsets supply the lag, and the start of a partition that the sink has never written.
 """
 
 from __future__ import annotations
@@ -14,8 +14,11 @@ from typing import TYPE_CHECKING
 from streambus_client import TopicPartition
 from streambus_client.errors import PartitionLostError
 from streambus_connect._plugin import Position
+from streambus_connect._runtime.cluster import retained_offsets
+from streambus_connect._runtime.coverage import Coverage, Entry, resume
 from streambus_connect._runtime.destination import Destination, gap_error, initial_positions
 from streambus_connect._runtime.positions import advanced, positions_after
+from streambus_connect._runtime.progress import group_offsets
 from streambus_connect._runtime.replays import without_foreign_replays
 
 if TYPE_CHECKING:
@@ -51,7 +54,9 @@ class Attempt:
         self._options = options
         self._flush_s = (sink.flush_ms if options.flush_ms is None else options.flush_ms) / 1000
         self._flush_bytes = options.flush_bytes or sink.flush_bytes
+        self._sink = sink
         self._destination = Destination(task, sink, producer)
+        self._coverage = Coverage(task, producer)
         self._read: dict[TopicPartition, Position] = {}  # including the buffered records
         self._buffer: list[RecordColumns] = []
         self._buffer_bytes = 0
@@ -86,22 +91,58 @@ class Attempt:
 
     def _start(self, partitions: list[TopicPartition]) -> dict[TopicPartition, int]:
         """Take over partitions. Return the offsets of those that do not start at the group's."""
-        stored = dict(self._destination.load(partitions))
-        stored |= initial_positions(self._task, self._options, partitions - stored.keys())
-        committed = self._consumer.committed() if len(stored) < len(partitions) else {}
-        for where in partitions:
-            self._read[where] = stored.get(where, Position(0))
-            if where not in stored and committed.get(where):
-                self._task.context.warn(
-                    f"the destination has no position for {where}, so the sink starts at its"
-                    f" group's offset {committed[where]}; `reset` can select earlier records"
-                )
+        coverage, stored = self._coverage, dict(self._destination.load(partitions))
+        coverage.load(partitions)
+        coverage.store({x: Entry(is_written=True) for x in stored if x not in coverage.entries})
+        if unknown := [each for each in partitions if each not in stored]:
+            stored |= self._start_without_positions(unknown)
+        self._read |= {where: stored.get(where, Position(0)) for where in partitions}
         self._flush_at = min(self._flush_at, time.monotonic() + _IDLE_INTERVAL_S)
         return {where: each.offset for where, each in stored.items()}
+
+    def _start_without_positions(
+        self, partitions: list[TopicPartition]
+    ) -> dict[TopicPartition, Position]:
+        task, entries = self._task, {}
+        starts = dict(initial_positions(task, self._options, partitions))
+        committed = self._consumer.committed()
+        retained = retained_offsets(task.admin, *{each.topic for each in partitions})
+        for where in partitions:
+            entry, earliest = self._coverage.entries.get(where), retained.get(where, range(0)).start
+            offset = starts[where].offset if where in starts else committed.get(where, earliest)
+            entries[where], start = resume(
+                entry,
+                offset,
+                earliest,
+                needs_history=self._sink.record_order == "source" and where not in starts,
+                can_replay=entry is not None
+                and entry.is_written
+                and self._is_restored(where.topic),
+            )
+            if start < offset:
+                starts[where] = Position(start)
+            elif where not in starts and committed.get(where):
+                task.context.warn(
+                    f"the destination has no position for {where}, so the sink starts at its"
+                    f" group's offset {offset}; `reset` can select earlier records"
+                )
+        self._coverage.store(entries)
+        return starts
+
+    def _is_restored(self, topic: str) -> bool:
+        """Whether a lost position means lost records. If all are gone, the records may remain."""
+        sink = self._sink
+        if sink.writes_by_topic and sink.record_order == "source":  # a table holds its own
+            return True
+        peers = [
+            x for x in group_offsets(self._task) if x.topic == topic or not sink.writes_by_topic
+        ]
+        return bool(sink.positions(peers))
 
     def _on_revoked(self, partitions: list[TopicPartition]) -> None:
         for where in partitions:
             self._read.pop(where, None)
+        self._coverage.release(partitions)
         self._buffer = [each for each in self._buffer if each[:2] in self._read]
         self._buffer_bytes = sum(map(size_bytes, self._buffer))
 
@@ -142,7 +183,10 @@ class Attempt:
                 if position.offset
             }
             batches = without_foreign_replays(self._buffer, self._task.connector.group)
-            self._destination.write(batches, target)
+            try:
+                self._destination.write(batches, target)
+            finally:  # the records before an invalid one are written
+                self._coverage.on_written(self._destination.stored)
             self._commit(offsets)
         self._buffer, self._buffer_bytes = [], 0
         self._flush_at = time.monotonic() + max(self._flush_s, _IDLE_INTERVAL_S)

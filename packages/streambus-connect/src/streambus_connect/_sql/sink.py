@@ -14,6 +14,7 @@ import psycopg
 
 from streambus_client import TopicPartition
 from streambus_connect._plugin import Context, Finding, Position, Positions, Sink
+from streambus_connect._rows.absent import absent_after
 from streambus_connect._rows.changes import to_json
 from streambus_connect._rows.reader import RowReader
 from streambus_connect._sql.check import check_names, check_offsets, check_table
@@ -123,11 +124,18 @@ class SqlSink(Sink):
 
     def _write(self, batches: list[RecordColumns], old: Positions, new: Positions) -> None:
         mode = "" if time.monotonic() < self._exclusive_until else "_shared"
+        absent = {}
         with self._session() as database:
             database.value(f"SELECT pg_advisory_xact_lock{mode}(hashtext($1), 0)", self._offsets)
             self._advance(database, old, new)
             for topic, records in _by_topic(batches).items():
-                self._write_table(database, quoted(self.settings.table_of(topic), "."), records)
+                name = quoted(self.settings.table_of(topic), ".")
+                writer, before = (
+                    self._write_table(database, name, records),
+                    self.context.absent_rows,
+                )
+                absent[topic] = absent_after(before.get(topic), writer.effects, writer.unmatched())
+        self.context.absent_rows |= absent
 
     def _advance(self, database: Database, old: Positions, new: Positions) -> None:
         moves = [{**each._asdict(), "old": old.get(each), "new": new[each]} for each in sorted(new)]
@@ -143,7 +151,7 @@ class SqlSink(Sink):
         if count != len(new):
             raise ConflictError(f"another writer has changed the positions in {self._offsets}")
 
-    def _write_table(self, database: Database, name: str, batches: list[RecordColumns]) -> None:
+    def _write_table(self, database: Database, name: str, batches: list[RecordColumns]) -> Writer:
         if database.exists(name):  # takes the lock that the write needs, with the same privilege
             database.execute(f"EXPLAIN INSERT INTO {name} SELECT WHERE false")
         plan = Plan(self.settings, self._reader, database.describe(name), batches)
@@ -159,6 +167,7 @@ class SqlSink(Sink):
         (writer.write_keyed if plan.key else writer.write_unkeyed)(plan.changes)
         if skips_triggers:  # the next table may be a view, which needs its triggers
             database.execute("SET LOCAL session_replication_role TO DEFAULT")
+        return writer
 
     def check(self, samples: list[RecordColumns]) -> Iterator[Finding]:
         """Test the login and grants, and whether the samples fit their tables."""

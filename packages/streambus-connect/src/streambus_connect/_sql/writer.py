@@ -35,6 +35,7 @@ class Writer:
     ) -> None:
         self._database, self._table, self._key = database, table, key
         self._triggers = triggers
+        self.effects: list[Effect] = []
         self._stored = f"ONLY {table.name}" if table.is_parent and not triggers else table.name
         self._same_key = " AND ".join("t.{0} = s.{0}".format(quoted([each])) for each in key)
 
@@ -145,7 +146,7 @@ class Writer:
     def write_keyed(self, changes: list[Change]) -> None:
         """Write the last state of each key."""
         superseded: list[Effect] = []
-        effects = merge(changes, self._key, superseded)
+        self.effects = effects = merge(changes, self._key, superseded)
         if any(type(value) is not int for each in effects for value in each.key.values()):
             [(_, source, data)] = self.checked(each.key for each in effects)
             query = f"SELECT count(*) FROM (SELECT DISTINCT * FROM {source}) keys"
@@ -153,6 +154,19 @@ class Writer:
                 raise InvalidRecordError("a key has two spellings")  # bisection separates them
         if blocked := self._try(effects):
             self._reorder(blocked, superseded)
+
+    def unmatched(self) -> list[Effect]:
+        """The written effects that lacked values for an insert, and had no row to update."""
+        partial = [each for each in self.effects if each.is_partial]
+        for _, source, data in self.checked(each.key for each in partial):
+            # OFFSET keeps the planner from hashing the whole table instead of using its index.
+            query = f"""
+                SELECT array_agg(
+                    EXISTS (SELECT FROM {self._stored} t WHERE {self._same_key} OFFSET 0))
+                FROM {source}"""
+            found = zip(partial, self._database.value(query, data), strict=True)
+            return [each for each, is_stored in found if not is_stored]
+        return []
 
     def _reorder(self, blocked: list[tuple[Effect, str]], superseded: list[Effect]) -> None:
         """Write rows whose unique values other rows of the batch still hold.
