@@ -82,6 +82,15 @@ def test_verify_names_every_damaged_range(site):
             path.write_bytes(content)
 
 
+def test_export_prints_the_records_of_the_listed_segments_once(site):
+    export = site.verify.replace("verify", "export 99")
+    assert "held/99 is missing" in run(site, export, 1)
+    names = sorted(str(each.relative_to(site.folder)) for each in site.folder.rglob("segment*"))
+    (site.folder / "held").mkdir(exist_ok=True)
+    (site.folder / "held/99").write_text("\n".join([*names[1:], names[-1]]))
+    assert [json.loads(each)["offset"] for each in run(site, export).splitlines()] == [1, 2]
+
+
 def test_start_fails_only_while_records_are_missing(site, tmp_path):
     start, segment = f"tier start {site.folder}", max(site.folder.rglob("segment*"))
     moved = segment.rename(tmp_path / "segment")

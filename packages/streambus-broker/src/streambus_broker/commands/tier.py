@@ -55,8 +55,8 @@ def start(
     """Set the store for topics with local retention.
 
     The brokers use the credentials in their own environment. Run the command again to resume after
-    a recovery, or to rebuild a lost manifest. Exits with 8 if records are still missing afterwards,
-    or if the store holds records that the cluster lacks.
+    a recovery, to repair the store, or to move to a copy of it. Exits with 8 if records are still
+    missing afterwards, or if the store holds records that the cluster lacks.
     """
     with open_admin(brokers, min(timeout_s, STORE_TIMEOUT_S)) as admin:
         admin.list_topics()  # an unreachable cluster fails sooner

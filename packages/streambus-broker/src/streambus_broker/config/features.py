@@ -64,6 +64,8 @@ class Feature(Enum):
     TIERED_STORAGE = 7, "tiered storage"
 
     NUMBERED_REQUESTS = 8, "transaction markers and offset commits are ordered by a number"
+    TIER_MOVES = 8, "a verified copy replaces the store of tiered storage"
+    TIERED_POLICY = 8, "a new default cleanup policy never compacts tiered topics"
 
     def __init__(self, level: int, description: str) -> None:
         self.level = level

@@ -851,11 +851,14 @@ class SetTier:
         url: The store; empty to stop.
         token: The id of the owner object that the proposer has written.
         confirmed: The proposer's broker id and location, which become confirmed.
+        verified: To keep the remote logs in another store: the `manifests_digest` of those that
+            the proposer has verified there.
     """
 
     url: str
     token: bytes = b""
     confirmed: tuple[int, bytes] | None = None
+    verified: bytes = _since(Feature.TIER_MOVES, default=b"")
 
 
 @_command(101, Feature.TIERED_STORAGE)

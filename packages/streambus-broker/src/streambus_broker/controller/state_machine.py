@@ -50,7 +50,10 @@ def evaluate(state: ClusterState, index: int, command: Command) -> MetadataDelta
     """
     if isinstance(command, c.RegisterBroker):
         return registration.register(state, index, command)
-    return _HANDLERS[type(command)](state, command)
+    changes = _HANDLERS[type(command)](state, command)
+    if isinstance(command, c.SetClusterSettings | c.AlterSettings | c.ReportTopicDefaults):
+        return tiering.without_compaction(state, changes)
+    return changes
 
 
 def plan(state: ClusterState, command: Any) -> MetadataDelta:

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import hashlib
+from dataclasses import replace
 from typing import TYPE_CHECKING
 
+from streambus_broker.config.features import Feature
 from streambus_broker.config.topics import TIER_SETTINGS
 from streambus_broker.controller.records import RemoteLog, TierRecord
 from streambus_broker.controller.state import MetadataDelta
@@ -33,9 +36,7 @@ def check_tiering(state: ClusterState, topic: TopicRecord) -> None:
         RefusedError: The topic is internal or compacted, or a local limit exceeds the total one.
     """
     limits = sorted(key for key in TIER_SETTINGS if topic.overrides.get(key, -1) != -1)
-    has_remote = state.remote_logs and any(
-        each.partition_id in state.remote_logs for each in topic.partitions
-    )
+    has_remote = _has_remote(state, topic)
     if not (limits or has_remote):
         return
     defaults = {**BUILT_IN, **effective_defaults(state.settings, state.topic_defaults)}
@@ -54,6 +55,45 @@ def check_tiering(state: ClusterState, topic: TopicRecord) -> None:
         if 0 <= int(values[total]) < int(values[key]):
             detail = f"{key}={values[key]} exceeds {total}={values[total]}, which covers both tiers"
             raise RefusedError(ErrorCode.INVALID_CONFIG, detail)
+
+
+def without_compaction(state: ClusterState, changes: MetadataDelta) -> MetadataDelta:
+    """Keep new topic defaults from compacting tiered topics, whose uploads would stop.
+
+    A broker's flag cannot be refused, so those topics get their present policy as their own.
+
+    Raises:
+        RefusedError: A cluster setting would compact them.
+    """
+    settings = state.settings if changes.settings is None else changes.settings
+    before, after = (
+        str((BUILT_IN | effective_defaults(*each))["cleanup_policy"])
+        for each in (
+            (state.settings, state.topic_defaults),
+            (settings, changes.topic_defaults or state.topic_defaults),
+        )
+    )
+    begins = "compact" in after and "compact" not in before
+    if not begins or state.cluster.level < Feature.TIERED_POLICY.level:
+        return changes
+    topics = tuple(
+        replace(topic, overrides={**topic.overrides, "cleanup_policy": before})
+        for _, topic in sorted(state.topics.items())
+        if "cleanup_policy" not in topic.overrides
+        and (topic.has_local_retention or _has_remote(state, topic))
+    )
+    if topics and changes.settings is not None:
+        raise RefusedError(
+            ErrorCode.INVALID_CONFIG,
+            f"default_cleanup_policy={after} would compact tiered topics ({len(topics)}); first set"
+            f" cleanup_policy={before} on each topic that `streambus tier status` lists",
+        )
+    return changes._replace(topics=topics)
+
+
+def _has_remote(state: ClusterState, topic: TopicRecord) -> bool:
+    logs = state.remote_logs
+    return bool(logs) and any(each.partition_id in logs for each in topic.partitions)
 
 
 def disabled_logs(
@@ -81,20 +121,30 @@ def owner_of(state: ClusterState) -> str:
     return state.tier.owner if state.tier else state.cluster.cluster_id
 
 
+def manifests_digest(state: ClusterState) -> bytes:
+    """Changes whenever a remote log references other objects."""
+    names = sorted(each.manifest for each in state.remote_logs.values())
+    return hashlib.sha256(" ".join(names).encode()).digest()
+
+
 def set_tier(state: ClusterState, command: c.SetTier) -> MetadataDelta:
-    """Start, resume or stop tiered storage.
+    """Start, resume, move or stop tiered storage.
 
     Raises:
         RefusedError: The present store would be left while records are only there.
     """
     tier, removed = state.tier, None
-    if tier is None or tier.url != command.url:
+    if tier is not None and command.verified:
+        if command.verified != manifests_digest(state):
+            raise RefusedError(ErrorCode.TOO_BUSY, "the store has changed during the move")
+        tier = tier._replace(url=command.url, claim_min=tier.claim + 1)  # fences running uploads
+    elif tier is None or tier.url != command.url:
         if tier is not None and (count := _count_only_remote(state)):
             raise RefusedError(
                 ErrorCode.INVALID_REQUEST,
                 f"{tier.url} holds the only copy of records of tiered partitions ({count}), see"
-                " `streambus tier status`; unset their local retention, and let those records"
-                " expire, or delete them with `streambus tier discard`",
+                " `streambus tier status`; to move it, copy all its objects to the new URL first."
+                " To stop, unset their local retention, and let those records expire",
             )
         removed = dict.fromkeys(state.remote_logs)
         if not command.url:

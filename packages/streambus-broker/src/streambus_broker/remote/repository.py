@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import zlib
 from typing import TYPE_CHECKING, Any
@@ -17,7 +18,7 @@ from streambus_broker.remote.names import partition_folder
 from streambus_broker.remote.segment import FOOTER_BYTES, Chunk, SegmentBuilder, part_name
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Iterator
+    from collections.abc import AsyncIterator, Iterable, Iterator
 
     from streambus_broker.environment import Environment, ObjectStore
 
@@ -96,6 +97,22 @@ class TierRepository:
         with _parsing(chunk.name):
             table = _unpack(part_name(chunk.name, chunk.position), body[chunk.size_bytes :])
             return Chunk(memoryview(body)[: chunk.size_bytes], table)
+
+    async def verify_chunks(self, chunks: Iterable[Extent], turns: asyncio.Semaphore) -> None:
+        """Read chunks, as many at a time as ``turns`` allows; stop at the first error."""
+        errors: list[Exception] = []
+
+        async def read(chunk: Extent) -> None:
+            async with turns:
+                try:
+                    if not errors:
+                        await self.read_chunk(chunk)
+                except (OSError, DamagedObjectError) as error:
+                    errors.append(error)
+
+        await asyncio.gather(*map(read, chunks))
+        if errors:
+            raise errors[0]
 
     async def describe_segment(self, name: str) -> Extent:
         """Rebuild a segment's entry for a manifest. Cost: the whole segment is downloaded."""

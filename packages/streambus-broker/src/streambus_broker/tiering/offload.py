@@ -21,7 +21,6 @@ from streambus_broker.tiering.retention import wanted_local_start
 
 if TYPE_CHECKING:
     from streambus_broker.partitions.replica import Replica
-    from streambus_broker.remote.manifest import Extent
     from streambus_broker.remote.repository import TierRepository
     from streambus_broker.tiering.context import TierContext
     from streambus_broker.tiering.ownership import Ownership
@@ -124,7 +123,7 @@ class Offload:
                 name, end = segment.name, min(stop, segment.end_offset)
                 chunks = await repository.read_index(segment)
                 if replica.leading or progress.damage:
-                    await self._read_back(repository, clip(chunks, offset, end))
+                    await repository.verify_chunks(clip(chunks, offset, end), self._chunks)
                 is_same_store = await self._ownership.checked_repository() is repository
                 if (log.leader_epoch, log.setbacks) != version:
                     return
@@ -139,15 +138,6 @@ class Offload:
                 if isinstance(error, DamagedObjectError):
                     progress.corrupt.add(name)
                 self._note_damage(replica, name)
-
-    async def _read_back(self, repository: TierRepository, chunks: tuple[Extent, ...]) -> None:
-        async def read(chunk: Extent) -> None:
-            async with self._chunks:
-                await repository.read_chunk(chunk)
-
-        for error in await asyncio.gather(*map(read, chunks), return_exceptions=True):
-            if error is not None:
-                raise error
 
     def _delete_before(self, replica: Replica, offset: int, evidence: Evidence) -> None:
         log, start = replica.stored.log, min(offset, self._wanted_start(replica))

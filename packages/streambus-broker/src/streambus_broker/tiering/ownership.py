@@ -131,7 +131,7 @@ class Ownership:
         key, is_old = load_key(self._node.config.tier_key), now_s > self._checked_s + _RECHECK_S
         if again or is_old or repository is not self._checked or key != repository.key:
             self._checked = None
-            if not await self._has_owner(TierRepository(repository.store, key)):
+            if not await self.has_owner(TierRepository(repository.store, key)):
                 raise BackupError("the store", f"has no object {OWNER!r}", _MOUNT)
             repository.key, self._checked, self._checked_s = key, repository, now_s
         return repository
@@ -140,7 +140,8 @@ class Ownership:
     def _owner(self) -> dict[str, str]:
         return {"tier_of": owner_of(self._node.state)}
 
-    async def _has_owner(self, repository: TierRepository) -> bool:
+    async def has_owner(self, repository: TierRepository) -> bool:
+        """Whether a store names this cluster; raises if it names another, or needs another key."""
         try:
             owner = await _read(repository, OWNER)
         except FileNotFoundError:
@@ -155,7 +156,7 @@ class Ownership:
 
     async def acquire(self, url: str, repository: TierRepository, *, take_over: bool) -> bytes:
         """Check a store for `tier start`, and claim it if needed; return the last claim's token."""
-        is_new = not await self._has_owner(repository)
+        is_new = not await self.has_owner(repository)
         names, tier = await claim_names(repository), self._node.state.tier
         is_in_use = tier is not None and tier.url == url
         if is_in_use and is_new and not (names or take_over):
@@ -178,7 +179,7 @@ class Ownership:
                 await _write(repository, OWNER, self._owner)
                 problem = "overwrites an object despite a create-only write"
                 raise BackupError("the store", problem, "use a store with conditional writes")
-            await self._has_owner(repository)  # another cluster may have been faster
+            await self.has_owner(repository)  # another cluster may have been faster
             await repository.store.delete([f"{_CLAIMS}/permission-check"])
             if is_in_use and (active := self._context.active_tier):  # or `deletion` would suspend
                 await self._context.quorum.propose(ClaimTier(active.claim, (token,)))
@@ -191,7 +192,7 @@ class Ownership:
         return token
 
     async def _release(self, repository: TierRepository) -> None:
-        if await self._has_owner(repository) and not await claim_names(repository):
+        if await self.has_owner(repository) and not await claim_names(repository):
             await repository.store.delete([OWNER])
 
     async def renew(

@@ -12,17 +12,19 @@ from typing import TYPE_CHECKING
 from streambus_broker.controller.commands import SetTier
 from streambus_broker.controller.setting_changes import check_level
 from streambus_broker.controller.state_machine import plan
+from streambus_broker.controller.tiering import manifests_digest
 from streambus_broker.errors import RefusedError
 from streambus_broker.objects.store import check_separate, check_unambiguous, check_url
 from streambus_broker.partitions.node import wake_fetches
 from streambus_broker.remote.reader import RemoteReader
-from streambus_broker.remote.repository import open_repository
+from streambus_broker.remote.repository import TierRepository, open_repository
 from streambus_broker.tiering.audit import DAMAGED, Audit, Finding
 from streambus_broker.tiering.context import STORE_ERRORS, TierContext
 from streambus_broker.tiering.deletion import Deletion
 from streambus_broker.tiering.offload import Offload
 from streambus_broker.tiering.ownership import Ownership, marked_starts
 from streambus_broker.tiering.rebuild import rebuild
+from streambus_broker.tiering.relocation import Relocation
 from streambus_broker.tiering.replicas import Replicas, partitions_by_id
 from streambus_broker.tiering.retention import Retention
 from streambus_broker.tiering.upload import Uploader, upload_start
@@ -112,7 +114,7 @@ class TieringService:
         return self._node.store.bytes_from(log, upload_start(log)) if log.settings.is_tiered else 0
 
     async def start(self, url: str, *, take_over: bool = False) -> tuple[list[str], int]:
-        """Start or resume tiered storage.
+        """Start, resume or move tiered storage.
 
         Args:
             url: The folder or bucket.
@@ -145,8 +147,12 @@ class TieringService:
         node, ownership = self._node, self._ownership
         await self._quorum.confirm_majority()
         check_level(node.state, SetTier(url))
-        plan(node.state, SetTier(url))  # a refused start must leave nothing in the store
         repository = open_repository(url, node.config.tier_key, self._context.environment)
+        try:
+            plan(node.state, SetTier(url))  # a refused start must leave nothing in the store
+        except RefusedError:
+            if not await self._move(url, repository, take_over):
+                raise
         token = await ownership.acquire(url, repository, take_over=take_over)
         tier, done, wrong = node.state.tier, list[str](), dict[int, list[str]]()
         if tier and tier.url == url:
@@ -165,6 +171,19 @@ class TieringService:
             await self._audit.review(key)
         unresolved = {*wrong, *(key for key, finding in self._audit.held.items() if finding)}
         return [*done, *(line for lines in wrong.values() for line in lines)], len(unresolved)
+
+    async def _move(self, url: str, target: TierRepository, take_over: bool) -> bool:
+        """Replace the store with its copy; return False if the target is no copy."""
+        node, ownership, move = self._node, self._ownership, Relocation(self._context, target)
+        tier = node.state.tier
+        if tier is None or not (await ownership.has_owner(target) and await move.is_separate()):
+            return False
+        check_separate(url, tier.url, "the present store")
+        check_level(node.state, SetTier(url, verified=manifests_digest(node.state)))
+        token = await ownership.acquire(url, target, take_over=take_over)
+        command = SetTier(url, token, (node.config.node_id, ownership.location))
+        await move.run(command, list(self._audit.held))
+        return True
 
     async def _rebuild(
         self, ids: Container[int], expired: dict[int, int]

@@ -1,0 +1,99 @@
+"""Moves tiered storage to a copy of its store. Nothing in the former store is deleted.
+
+The copy of a store in use is always behind. So the controller adds the objects that it lacks, and
+then reads every referenced record from it. The metadata accepts the move only if no remote log has
+changed since. Otherwise the controller suspends the uploads, and verifies the difference.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from dataclasses import replace
+from typing import TYPE_CHECKING
+
+from streambus_broker.controller.commands import ClaimTier
+from streambus_broker.controller.tiering import manifests_digest
+from streambus_broker.errors import BackupError, RefusedError
+from streambus_broker.remote.names import HELD, UNFINISHED, parse_name
+from streambus_broker.tiering.audit import referenced
+from streambus_broker.tiering.context import OBJECT_ERRORS, STORE_ERRORS
+from streambus_protocol import ErrorCode
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from streambus_broker.controller.commands import SetTier
+    from streambus_broker.controller.records import RemoteLog
+    from streambus_broker.remote.repository import TierRepository
+    from streambus_broker.tiering.context import TierContext
+
+_ATTEMPTS_MAX = 5
+_CHUNKS_MAX = 16
+
+
+class Relocation:
+    """One move. Every request may raise `STORE_ERRORS`."""
+
+    def __init__(self, context: TierContext, target: TierRepository) -> None:
+        self._context = context
+        self._target = target
+        self._source: TierRepository | None = None  # None if it is lost or unreachable
+        self._verified: dict[int, RemoteLog] = {}
+
+    async def is_separate(self) -> bool:
+        """Whether the target is a real copy, so that the user can delete the present store."""
+        with contextlib.suppress(*STORE_ERRORS):
+            await self._context.repository().check_access()
+            self._source = self._context.repository()
+        name = f"{HELD}/probe-{self._context.node.random.getrandbits(64)}"
+        await self._target.store.create(name, b"")
+        try:
+            return self._source is None or name not in await self._source.store.names(HELD)
+        finally:
+            await self._target.store.delete([name])
+
+    async def run(self, command: SetTier, held: Iterable[int]) -> None:
+        """Complete and verify the copy, and commit the move. A failure may leave uploads suspended.
+
+        Raises:
+            RefusedError, UncertainError: The call can be repeated.
+        """
+        context = self._context
+        for partition_id in held:
+            await self._complete(partition_id)
+        for _ in range(_ATTEMPTS_MAX):
+            digest = manifests_digest(context.node.state)
+            for partition_id, remote in list(context.node.state.remote_logs.items()):
+                if self._verified.get(partition_id) != remote:
+                    await self._complete(partition_id)
+                    await self._verify(partition_id, remote)
+            with contextlib.suppress(RefusedError):
+                await context.quorum.propose(replace(command, verified=digest))
+                return
+            if tier := context.active_tier:
+                with contextlib.suppress(RefusedError):
+                    await context.quorum.propose(ClaimTier(tier.claim, ()))
+        raise RefusedError(ErrorCode.TOO_BUSY, "the move could not be committed; try again")
+
+    async def _complete(self, partition_id: int) -> None:
+        if (source := self._source) is None:
+            return
+        present = set(await self._target.names(partition_id))
+        for name in await source.names(partition_id):
+            if name not in present and (parts := parse_name(name)) and parts.kind != UNFINISHED:
+                with contextlib.suppress(FileNotFoundError, FileExistsError):
+                    await self._target.store.create(name, await source.store.read(name))
+
+    async def _verify(self, partition_id: int, remote: RemoteLog) -> None:
+        target, before = self._target, self._verified.get(partition_id)
+        turns = asyncio.Semaphore(_CHUNKS_MAX)
+        try:
+            known = (await referenced(target, *before[:3]))[0] if before else set()
+            for segment in (await referenced(target, *remote[:3]))[1]:
+                if segment.name not in known:
+                    await target.verify_chunks(await target.read_index(segment), turns)
+        except OBJECT_ERRORS as error:
+            remedy = "copy that object again; the cluster keeps its present store"
+            raise BackupError("the copy", f"is incomplete: {error}", remedy) from error
+        self._verified[partition_id] = remote

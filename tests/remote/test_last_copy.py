@@ -1,0 +1,277 @@
+"""A copy is deleted only on evidence of another, or by retention."""
+
+import asyncio
+
+import pytest
+
+from streambus_broker.controller import commands
+from streambus_broker.controller.state_machine import plan
+from streambus_broker.errors import RefusedError
+from streambus_broker.log.retention import Expiry
+from streambus_broker.remote.manifest import Extent
+from streambus_broker.testing import SimulatedBucket
+from streambus_broker.tiering.policy import Evidence, Verdict, expired_end, judge
+from streambus_client import AsyncProducer
+from streambus_client.errors import BrokerError
+from streambus_protocol import encode_batch
+from tests.links.sites import TOPIC, send_now
+from tests.recovery.test_tiered import KEEP_LOCAL, recover
+from tests.remote.operators import use_stores
+from tests.remote.reading import append, move
+from tests.remote.sites import TieredSite, numbered
+from tests.remote.support import (
+    TIERED,
+    URL,
+    brokers,
+    start_tiering,
+    tiered_cluster,
+    until,
+    until_remote,
+)
+from tests.remote.test_jobs import PASSES_S, Site, simulated, value
+
+
+async def findings(site):
+    return {e.code for e in (await site.admin("cluster_health")).problems if "tier" in e.code}
+
+
+async def write_to_both_tiers(site):
+    await start_tiering(site.cluster)
+    await site.admin("create_topic", "t", config=KEEP_LOCAL)
+    await site.write(13)
+    await until(lambda: site.log.remote and site.log.remote.end_offset == 12)
+
+
+@pytest.mark.parametrize(
+    ("evidence", "verdict"),
+    [
+        (Evidence(True, released_to=10), Verdict.DELETE),
+        (Evidence(True, copied_to=10), Verdict.DELETE),
+        (Evidence(True, released_to=9, copied_to=9, known_to=10), Verdict.KEEP),
+        (Evidence(True, known_to=9), Verdict.UNEXPLAINED),
+        (Evidence(True, True, 10, 10), Verdict.DAMAGED),
+        (Evidence(False, False, 10, 10), Verdict.KEEP),
+    ],
+)
+def test_the_verdict_on_a_copy(evidence, verdict):
+    assert judge(10, evidence) is verdict
+
+
+def test_a_lost_range_does_not_expire_because_its_size_is_unknown():
+    assert expired_end([Extent("lost", 0, 5, 0, 1000, 0)], Expiry(500, None)) == 0
+
+
+@pytest.mark.parametrize("damage", ["segment", "manifest", "logs/", "flipped"])
+def test_local_records_replace_lost_objects(damage):
+    @simulated()
+    async def scenario(site):
+        await write_to_both_tiers(site)
+        await site.bucket.delete(sorted(site.objects(damage)))
+        for name in site.objects("segment") if damage == "flipped" else ():
+            site.bucket.objects[name] = site.bucket.objects[name].replace(b"  ", b"!!", 1)
+        await site.admin("alter_topic", "t", config=TIERED)
+        await site.offload(1)
+        await site.check()
+        await asyncio.sleep(1)
+        assert await findings(site) == set()
+
+    scenario()
+
+
+@simulated(brokers=3)
+async def test_a_follower_uploads_the_records_that_only_it_still_has(site):
+    await write_to_both_tiers(site)
+    site.leader.node.store.advance_log_start(site.log, 12)
+    await site.bucket.delete(sorted(site.objects("segment")))
+    await site.admin("alter_topic", "t", config=TIERED)
+    await site.offload(1)
+    await site.check()
+
+
+@simulated()
+async def test_taking_over_an_empty_store_uploads_the_local_records(site):
+    await write_to_both_tiers(site)
+    site.bucket.objects.clear()
+    assert (await site.admin("start_tiering", URL, take_over=True)).unresolved_count == 0
+    assert len(site.objects("segment")) == 4
+
+
+def test_a_replaced_key_file_stops_local_deletion(tmp_path):
+    key = tmp_path / "key"
+    key.write_text("11" * 32)
+
+    @simulated(tier_key=str(key))
+    async def scenario(site):
+        await write_to_both_tiers(site)
+        key.write_text("22" * 32)
+        await site.admin("alter_topic", "t", config=TIERED)
+        await asyncio.sleep(3)
+        assert (site.log.local_start_offset, await findings(site)) == (0, {"tier_failing"})
+        key.write_text("11" * 32)
+        await site.offload(1)
+        await site.check()
+
+    scenario()
+
+
+@simulated(brokers=3)
+async def test_records_and_topics_that_a_recovery_lacks_are_kept_and_reported(site):
+    await site.fill(3)
+    site.cluster.kill(3)
+    known = site.objects("segment")
+    await site.offload(6)
+    await site.admin("create_topic", "u", replication_factor=1, config=TIERED)
+    async with site.client(AsyncProducer) as producer:
+        await producer.send("u", b"lost")
+    await until_remote(site.cluster, "u", 1)
+    later, site.end = site.objects("segment") - known, 3
+    await recover(site.cluster, 3)
+    assert (await site.admin("start_tiering", URL)).unresolved_count == 2
+    await site.offload(10)
+    await asyncio.sleep(PASSES_S)
+    site.cluster.kill(3)
+    site.cluster.start(3)
+    await asyncio.sleep(3)
+    assert await findings(site) == {"tier_unexplained"}
+    listed = b"".join(map(site.bucket.objects.get, site.objects("held/"))).decode().split()
+    assert set(listed) == later <= site.objects()
+    await site.bucket.delete(listed)
+    await until(lambda: not site.objects("held/"))
+    assert await findings(site) == set()
+    await site.check()
+
+
+@simulated()
+async def test_the_oldest_segments_may_return_after_a_recovery(site):
+    await site.fill(10)
+    late = {min(site.objects("segment")), *site.objects("manifest")}
+    late = {name: site.bucket.objects.pop(name) for name in sorted(late)}
+    await recover(site.cluster, 1)
+    assert (await site.admin("start_tiering", URL)).unresolved_count == 1
+    site.bucket.objects.update(late)
+    await asyncio.sleep(PASSES_S)
+    assert await findings(site) == {"tier_damaged"}
+    assert (await site.admin("start_tiering", URL)).unresolved_count == 0
+    await site.check()
+
+
+@simulated()
+async def test_a_locked_object_is_skipped_and_reported(site):
+    await site.fill(10)
+    locked, delete = min(site.objects()), site.bucket.delete
+
+    async def refuse(names):
+        if locked in names:
+            raise PermissionError(f"{locked} is locked")
+        await delete(names)
+
+    site.bucket.delete = refuse
+    await site.admin("delete_topic", "t")
+    await until(lambda: site.objects() == {locked})
+    assert await findings(site) == {"tier_failing"}
+    site.bucket.delete = delete
+    await until(lambda: not (site.objects() or site.problems()))
+
+
+@simulated()
+async def test_no_default_compacts_a_tiered_topic(site):
+    await site.fill(1)
+    change = {"default_cleanup_policy": "compact"}
+    for command in (
+        commands.SetClusterSettings(tuple(change.items())),
+        commands.AlterSettings("broker", "", change),
+    ):
+        with pytest.raises(RefusedError, match="would compact tiered topics"):
+            plan(site.state, command)
+    site.cluster._settings |= change
+    await site.restart(1)
+    await until(lambda: "cleanup_policy" in site.state.topics["t"].overrides)
+    await site.offload(5)
+    await site.check()
+
+
+def test_a_busy_cluster_moves_to_an_intact_copy_of_its_store():
+    site, url = Site(tiered_cluster(brokers=1)), "s3://other/tier"
+    copy = SimulatedBucket(site.cluster.random)
+    use_stores(site.cluster, {URL: site.bucket, url: copy})
+
+    @site.cluster.run
+    async def _():
+        await site.fill(10)
+        name, copy.objects = min(site.objects("segment")), dict(site.bucket.objects)
+        copy.objects[name] = copy.objects[name].replace(b"  ", b"!!", 1)
+        with pytest.raises(BrokerError, match=f"is incomplete: {name}"):
+            await site.admin("start_tiering", url)
+        del copy.objects[name]
+        moving = asyncio.create_task(site.admin("start_tiering", url))
+        while not moving.done():
+            await site.write(2)
+            await asyncio.sleep(0.1)
+        assert (moving.result().url, moving.result().unresolved_count) == (url, 0)
+        site.bucket.objects.clear()
+        await site.offload(1)
+        await asyncio.sleep(PASSES_S)
+        await site.check()
+        assert await findings(site) == set()
+
+
+@simulated(brokers=3)
+async def test_an_old_local_record_does_not_expire_newer_remote_ones(site):
+    await site.fill(10, replication_factor=1)
+    await site.admin("alter_topic", "t", config=KEEP_LOCAL | {"retention_ms": 3_600_000})
+    await move(site.cluster, "t", site.record.leader % 3 + 1)
+    async with site.client(AsyncProducer) as producer:
+        await producer.send("t", value(10), timestamp_ms=1)
+    await asyncio.sleep(2)
+    assert site.log.earliest_offset == 0
+
+
+@simulated()
+async def test_unsynced_records_are_not_uploaded(site):
+    await site.fill(1)
+    create, unsynced = site.bucket.create, []
+
+    async def watch(name, data):
+        if "segment" in name:
+            unsynced.append(site.leader.node.store.tree.durable_sequence < written)
+        await create(name, data)
+
+    site.bucket.create, site.cluster.machines[1].sync_delay_s = watch, 0.3
+    await asyncio.sleep(1)
+    append(site.cluster, "t", encode_batch([bytes(5000)], base_timestamp_ms=-1))
+    written = site.leader.node.store.tree.last_sequence
+    await until(lambda: unsynced)
+    assert unsynced == [False]
+
+
+def play(story):
+    site = TieredSite(seed=0, brokers=1)
+
+    @site.run
+    async def _():
+        async with site.connected():
+            await start_tiering(site)
+            await site.admin.create_topic(TOPIC, partitions=1, config=TIERED)
+            await story(site)
+
+
+def test_an_open_transaction_is_not_uploaded():
+    @play
+    async def _(site):
+        async with site.aborted(bytes(5000)):
+            await site.write(*numbered(0, 4))
+            await asyncio.sleep(3)
+        await until_remote(site, TOPIC, 6)
+        assert await site.values() == numbered(0, 4)
+
+
+def test_a_transaction_stays_ended_when_its_marker_leaves_the_disk():
+    @play
+    async def _(site):
+        async with site.producer.transaction() as transaction:
+            await send_now(transaction, b"committed")
+            brokers(site)[0].node.find_replica(TOPIC, 0).stored.checkpoint()
+        await until_remote(site, TOPIC, 2)
+        await site.write(b"later")
+        await site.power_cut()
+        assert site.log.transactions.stable_offset(3) == 3
