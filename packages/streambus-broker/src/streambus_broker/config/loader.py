@@ -7,7 +7,6 @@ remedy.
 
 from __future__ import annotations
 
-import os
 from typing import TYPE_CHECKING, NamedTuple
 
 from streambus_broker._compat import RENAMED_SETTINGS
@@ -20,7 +19,7 @@ from streambus_client.inputs.environment import (
     FALLBACK_PREFIX,
     read_environment,
 )
-from streambus_client.inputs.paths import expand_path
+from streambus_client.inputs.paths import expand_path, resolve_existing
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -113,8 +112,8 @@ def read_fallbacks(environment: Mapping[str, str], written: Mapping[str, object]
 
 def _is_other_in_use(fallback_dir: str, data_dir: object) -> bool:
     """Whether leaving the fallback directory would start a broker empty, or without its TLS."""
-    old, new = (os.path.realpath(expand_path(str(each))) for each in (fallback_dir, data_dir))
-    return old != new and (os.path.exists(f"{old}/meta") or bool(find_security(old)))
+    is_used = bool(resolve_existing(f"{fallback_dir}/meta") or find_security(fallback_dir))
+    return is_used and resolve_existing(fallback_dir) != resolve_existing(str(data_dir))
 
 
 def find_security(data_dir: str) -> str:

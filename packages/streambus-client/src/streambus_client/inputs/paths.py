@@ -42,6 +42,12 @@ def expand_path(path: AnyPath) -> str:
     return text
 
 
+def resolve_existing(path: AnyPath) -> str | None:
+    """Return a path's absolute form without symbolic links; None if it does not exist."""
+    resolved = os.path.realpath(expand_path(path))
+    return resolved if os.path.exists(resolved) else None
+
+
 def source_name(path: AnyPath) -> str:
     """Return the name by which messages refer to an input path."""
     text = os.fsdecode(path)
