@@ -260,7 +260,7 @@ def test_tasks_keep_a_topics_order_through_added_partitions_and_failover(pipelin
         return sum(each.offset or 0 for each in group.partitions) == len(sent)
 
     pipeline.admin.create_topic("t", partitions=3, config={"retention_ms": -1})
-    send([2] * 12 + [1] * 8 + [0, 2, 1] * 3, 400_000)  # the waiting partitions are paused
+    send([2] * 12 + [1] * 8 + [0, 2, 1] * 3, 900_000)  # the waiting partitions are paused
     tasks = [start(), start()]
     for each in tasks:
         each.wait_for("running")

@@ -25,10 +25,10 @@ if TYPE_CHECKING:
     from streambus_connect._plugin import Sink
     from streambus_connect._runtime.task import Task
 
-_PARTITION_BYTES_MAX = 1024 * 1024
-"""A partition is paused while more than this waits for other partitions."""
+_PARTITION_BYTES_MAX, _WAITING_BYTES_MAX = 1024 * 1024, 12 * 1024 * 1024
+"""A partition is paused while its waiting records exceed the first, and its share of the second."""
 _MERGE_BYTES = 4 * 1024 * 1024
-_MERGE_S_MIN, _MERGE_S_MAX = 0.01, 0.2
+_MERGE_S_MIN, _MERGE_S_MAX = 0.025, 0.2
 """How long records are collected for one merge, which looks up the ends of their topics."""
 _FETCH_WAIT_MS = 100
 """A resumed partition waits for the fetch that is in flight."""
@@ -51,7 +51,7 @@ class OrderedAttempt(Attempt):
         self._merge_at, self._survey_at = math.inf, 0.0
         self._reader = task.cluster.consumer(
             fetch_wait_ms=_FETCH_WAIT_MS,
-            partition_bytes_max=_PARTITION_BYTES_MAX // 2,
+            partition_bytes_max=_PARTITION_BYTES_MAX,
             prefetch_bytes_max=0,  # each paused partition would keep its prefetched records
         )
 
@@ -131,6 +131,7 @@ class OrderedAttempt(Attempt):
             self._ends[topic] = retained_offsets(self._task.admin, topic)
             self._extend(self._ends[topic])
         offsets = self._reader.positions()
+        limit_bytes = max(_PARTITION_BYTES_MAX, _WAITING_BYTES_MAX // len(self._read))
         full: set[TopicPartition] = set()
         for topic, merger in list(self._mergers.items()):
             ends, before = self._ends[topic], merger.sizes_bytes()
@@ -138,7 +139,7 @@ class OrderedAttempt(Attempt):
             batches, left = merger.release(behind), merger.sizes_bytes()
             if batches:
                 self._add(batches, sum(before.values()) - sum(left.values()))
-            full.update(x for x in ends if left.get(x.partition, 0) > _PARTITION_BYTES_MAX)
+            full.update(x for x in ends if left.get(x.partition, 0) > limit_bytes)
             if not left:
                 del self._mergers[topic]
         for where in full ^ self._paused:
