@@ -36,10 +36,13 @@ class Tail:
     def __init__(self, folder):
         self.context, self.paths = Context("in", folder, None), ("*.log",)
         self.source = self.position = None
+        self.settings = {}
 
     def create(self):
         self.stop()
-        self.source = TailSource(TailSettings(paths=self.paths, topic="t"), self.context)
+        self.source = TailSource(
+            TailSettings(paths=self.paths, topic="t", **self.settings), self.context
+        )
         return self.source
 
     def stop(self):
@@ -57,6 +60,9 @@ class Tail:
 
     def lines(self, count=5000):
         return [each.value for each in self.read(count)]
+
+    def states(self):
+        return [each.reason for each in self.context.tables]
 
     def warned(self, text):
         return any(text in each for each in self.context.warnings)
@@ -194,7 +200,10 @@ def test_hole_after_a_truncation_is_skipped(tail):
 
 
 @pytest.mark.skipif(not shutil.which("logrotate"), reason="logrotate is not installed")
-@pytest.mark.parametrize("mode", ["create", "nocreate", "copytruncate", "compress\ndelaycompress"])
+@pytest.mark.parametrize(
+    "mode",
+    ["create", "nocreate", "copytruncate", "compress", "compress\ndelaycompress", "renamecopy"],
+)
 def test_logrotate_loses_and_repeats_nothing(tail, pause, mode):
     """elastic/beats#45300: copytruncate and a restart lost the unread lines."""
     Path.cwd().chmod(0o755)
@@ -208,6 +217,160 @@ def test_logrotate_loses_and_repeats_nothing(tail, pause, mode):
         append(b"%d\n" % (number + 1))
         subprocess.run(["logrotate", "-f", "-s", "state", "rules"], check=True, timeout=60)
     assert list(map(int, lines + tail.lines())) == list(range(10))
+
+
+class Rotator:
+    """Rotates as logrotate does. It yields between its steps."""
+
+    def __init__(self, name="app.log.%d", by="rename", suffix="", delay=0, keeps_time=True):
+        self.name, self.by, self.suffix, self.delay = name, by, suffix, delay
+        self.keeps_time, self.count = keeps_time, 0
+        Path(name).parent.mkdir(exist_ok=True)
+
+    def steps(self):
+        for number in range(self.count, 0, -1):
+            suffix = self.suffix * (number > self.delay)
+            Path(self.name % number + suffix).rename(self.name % (number + 1) + suffix)
+        self.count += 1
+        if self.delay and self.count > 1:
+            yield from self._compress(Path(self.name % 2))
+        if self.by == "rename":
+            LOG.rename(self.name % 1)
+        else:
+            shutil.copy(LOG if self.by == "copy" else LOG.rename("app.log.tmp"), self.name % 1)
+            yield
+            Path("app.log.tmp").unlink(missing_ok=True)
+        LOG.write_bytes(b"")
+        yield
+        if self.suffix and not self.delay:
+            yield from self._compress(Path(self.name % 1))
+
+    def _compress(self, path):
+        data = {".gz": gzip, ".bz2": bz2, ".xz": lzma}[self.suffix].compress(path.read_bytes())
+        for part in (data[:20], data[20:]):
+            append(part, f"{path}{self.suffix}")
+            yield
+        if self.keeps_time:
+            shutil.copystat(path, f"{path}{self.suffix}")
+        path.unlink()
+
+
+ROTATIONS = {
+    "compress": {"suffix": ".gz"},
+    "bzip2": {"suffix": ".bz2"},
+    "xz": {"suffix": ".xz"},
+    "compress with a new time": {"suffix": ".gz", "keeps_time": False},
+    "delaycompress": {"suffix": ".gz", "delay": 1},
+    "copytruncate compress": {"by": "copy", "suffix": ".gz"},
+    "copytruncate extension": {"by": "copy", "name": "app.%d.log"},
+    "extension delaycompress": {"name": "app.%d.log", "suffix": ".gz", "delay": 1},
+    "olddir": {"name": "old/app.log.%d"},
+    "olddir compress": {"name": "old/app.log.%d", "suffix": ".gz"},
+    "olddir elsewhere": {"name": "../archive/app.log.%d", "suffix": ".gz"},
+    "renamecopy": {"by": "renamecopy"},
+}
+
+
+@pytest.mark.parametrize("mode", ROTATIONS)
+@pytest.mark.parametrize("seed", [2, 4, 9])
+def test_rotations_on_disk_are_read_once_in_order(tail, pause, clock, mode, seed):
+    tail.paths, tail.settings = ("app.log",), {"rotated_folders": ("../archive",)}
+    random, rotator, written = Random(seed), Rotator(**ROTATIONS[mode]), [b"first"]
+    append(b"first\n")
+    lines = tail.lines()
+
+    def go_on(chance):
+        if random.random() < chance:
+            lines.extend(tail.lines(random.choice([1, 50])))
+            clock.shift(random.choice([0, 60]))
+            if random.random() < 0.5:
+                pause()
+
+    def write():
+        written.append(b"%d " % len(written) * random.choice([1, 300]))
+        append(written[-1] + b"\n")
+
+    for _ in range(6):
+        chance = random.choice([0, 0, 0.6])
+        write()
+        go_on(chance)
+        write()
+        rotated_ns = LOG.stat().st_mtime_ns
+        wait_until(lambda at=rotated_ns: LOG.touch() or LOG.stat().st_mtime_ns > at, pause_s=0.001)
+        for _ in rotator.steps():
+            go_on(chance)
+    assert lines + tail.lines() == written
+    clock.shift(60)
+    assert tail.lines() + tail.lines() == tail.states() == []
+
+
+def test_large_compressed_rotation_is_resumed_at_its_offset(tail):
+    written = [b"%0100d" % each for each in range(12_000)]
+    append(b"\n".join(written))
+    lines = tail.lines(10)
+    list(Rotator(suffix=".gz").steps())
+    for _ in range(3):
+        tail.stop()
+        lines += tail.lines(1000) + tail.lines(3500)
+    assert lines == written
+
+
+def test_replacement_with_the_same_start_continues(tail, pause):
+    lines = []
+    for content in (b"1\n", b"1\n2\n", b"1\n2\n", b"1\n2\n3\n", b"4\n5\n6\n7\n"):
+        append(content, ".part")
+        Path(".part").rename(LOG)
+        lines += tail.lines()
+        pause()
+    assert b"".join(lines) == b"1234567"
+
+
+@pytest.mark.parametrize("rest", [None, "app.log.1.zst", "app.log.1.gz"])
+@pytest.mark.parametrize("remove", [Path.unlink, lambda path: path.write_bytes(b"")])
+def test_unseen_loss_is_a_state_until_it_is_accepted(tail, remove, rest):
+    append(b"1\n")
+    tail.read()
+    tail.stop()
+    remove(LOG)
+    if rest:
+        append(b"unreadable", rest)
+    for line in (b"2", b"3"):
+        append(line + b"\n")
+        assert (tail.lines(), set(tail.states())) == ([line], {"possible_gap"})
+        tail.stop()
+    tail.position = tail.create().reset(tail.position, Reset("accept-gap"))
+    tail.stop()
+    assert (tail.lines(), tail.states(), tail.position["version"]) == ([], [], 1)
+
+
+def test_removal_of_an_old_log_is_no_possible_gap(tail):
+    append(b"1\n", "old.log")
+    os.utime("old.log", (1, 1))
+    append(b"2\n")
+    tail.read()
+    tail.stop()
+    Path("old.log").unlink()
+    assert tail.lines() == tail.states() == []
+
+
+class InterruptedTail(TailSource):
+    """Deletes the log before the commit of its second line, which then fails."""
+
+    def read(self, limits):
+        records, position = super().read(limits)
+        if records and records[0].value == b"2" and (log := self.context.folder / LOG).exists():
+            log.unlink()
+            records[0] = records[0]._replace(timestamp_ms="invalid")
+        return records, position
+
+
+def test_deleted_file_stays_open_while_the_source_retries(pipeline):
+    append(b"1\n", log := pipeline.folder / LOG)
+    file = pipeline.source(type=f"{__name__}:InterruptedTail", paths=["*.log"], topic="t")
+    (running := pipeline.start(file)).wait_for_records(1)
+    append(b"2\n", log)
+    assert pipeline.values("t", 2) == [b"1", b"2"]
+    assert running.status.error
 
 
 def test_deleted_file_is_drained_and_released(tail, clock):
@@ -448,9 +611,11 @@ def test_thousand_files_fit_descriptor_and_checkpoint_limits(tail):
     assert psutil.Process().num_fds() - before < 300
     assert len(json.dumps(tail.position)) < 400_000
     assert tail.warned("1000 are tracked")
+    assert tail.states() == ["file_limit"]
     Path(f"{int(lines[0]):0150}.log").unlink()
     lines += wait_until(tail.lines, timeout_s=60, pause_s=0.1)
     assert sorted(map(int, lines)) == list(range(1001))
+    assert tail.states() == []
 
 
 def test_backlog_does_not_starve_other_files(tail):
@@ -470,7 +635,7 @@ def test_position_of_another_host_needs_its_files(tail):
     with pytest.raises(FatalError, match=r"host web2.*reset"):
         tail.create().open(tail.position | {"host": "web2"})
     with pytest.raises(FatalError, match="newer release"):
-        tail.create().open({"version": 2})
+        tail.create().open({"version": 3})
 
 
 @pytest.mark.parametrize(("action", "expected"), [("earliest", [b"1", b"23"]), ("latest", [b"23"])])

@@ -3,7 +3,8 @@
 Rules:
     1. A constructor does no I/O: ``check``, ``status`` and ``reset`` create instances too.
     2. After an exception the runtime closes the instance and creates another, so a plugin needs no
-       code to reconnect. The exceptions are ``InvalidRecordError`` and those of ``handle``.
+       code to reconnect. The exceptions are ``InvalidRecordError`` and those of ``handle``,
+       and a source that sets ``reopens``.
     3. One thread calls an instance, except for ``RecordSink.handle``.
 """
 
@@ -134,7 +135,7 @@ class TableState:
     """Why a table's copy differs from its source, even without lag.
 
     Attributes:
-        table: The table's name.
+        table: The table's name. Connectors without tables name a file or a topic.
         phase: ``paused`` is not copied yet, ``stale`` has missed changes, and ``withheld`` omits
             data that may be excluded.
         reason: A stable code for the cause.
@@ -220,9 +221,12 @@ class Source(Plugin, ABC):
     Attributes:
         keyless_partition: The partition for a topic's records if they have no keys, so that they
             keep their order. None spreads them.
+        reopens: Whether the instance survives a retry, which then calls ``open`` again. It can so
+            keep what it could not open again, such as a deleted file.
     """
 
     keyless_partition: ClassVar[int | None] = None
+    reopens: ClassVar[bool] = False
 
     @abstractmethod
     def open(self, position: Json | None) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 import time
-from contextlib import closing
+from contextlib import ExitStack, closing, contextmanager
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -15,6 +15,8 @@ from streambus_connect._runtime.routing import Router
 from streambus_connect.errors import FatalError
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator
+
     from streambus_connect._config.options import SourceOptions
     from streambus_connect._runtime.task import Task
 
@@ -22,15 +24,41 @@ _PARTITIONS_MAX = 999
 """A transaction may write to 1,000 partitions, and the checkpoint takes one."""
 _MOVED_INTERVAL_S, _IDLE_INTERVAL_S = 1, 10
 """The time between checkpoints without records, if the position has moved and if it has not."""
+_STANDBY_S = 60
+"""How long a standby keeps its instance: its own former session may still hold the source."""
 
 
-def run_source(task: Task, options: SourceOptions) -> None:
+class SourceInstance:
+    """A task's instance of its source. One that ``reopens`` is kept between attempts."""
+
+    def __init__(self, task: Task) -> None:
+        self._task, self._stack = task, ExitStack()
+        self._source: Source | None = None
+
+    @contextmanager
+    def use(self) -> Iterator[Source]:
+        """Yield the kept instance, or a new one."""
+        source: Source = self._source or self._stack.enter_context(self._task.plugin())
+        self._source = source
+        try:
+            yield source
+        finally:
+            if not source.reopens:
+                self.close()
+
+    def close(self) -> None:
+        """Close the instance, if there is one."""
+        self._source = None
+        self._stack.close()
+
+
+def run_source(task: Task, options: SourceOptions, instance: SourceInstance) -> None:
     """Run until the task is stopped, or an error ends the attempt."""
     producer = task.cluster.producer(
         partitioner=options.partitioner, compression=options.compression
     )
     with producer, closing(Checkpoints(task, producer)) as checkpoints:
-        look_at = 0.0
+        look_at = release_at = 0.0
         while not checkpoints.poll():
             if task.stopping.is_set():
                 return
@@ -39,9 +67,13 @@ def run_source(task: Task, options: SourceOptions) -> None:
                     stored_position(task)  # so that a standby also notices the checkpoint's loss
                     look_at = time.monotonic() + _IDLE_INTERVAL_S
                 task.on_idle(health)
+                if task.status.state != "standby":
+                    release_at = time.monotonic() + _STANDBY_S
+                elif time.monotonic() > release_at:
+                    instance.close()
         limits = Limits()
         while not task.stopping.is_set():
-            with task.plugin() as source:
+            with instance.use() as source:
                 source.open(checkpoints.position())
                 limits = _copy(task, options, source, checkpoints, limits)
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from contextlib import closing
 from typing import TYPE_CHECKING
 
 from streambus_client.errors import OffsetOutOfRangeError
@@ -12,7 +13,7 @@ from streambus_connect._runtime.destination import gap_error
 from streambus_connect._runtime.ordered_sink import OrderedAttempt
 from streambus_connect._runtime.record_sink import run_record_sink
 from streambus_connect._runtime.sink import Attempt
-from streambus_connect._runtime.source import run_source
+from streambus_connect._runtime.source import SourceInstance, run_source
 from streambus_connect.errors import FatalError
 
 if TYPE_CHECKING:
@@ -23,11 +24,16 @@ _BACKOFF_S, _BACKOFF_S_MAX = 0.1, 10.0
 
 def run_task(task: Task) -> None:
     """Return when the task's state is ``stopped`` or ``failed``."""
+    with closing(SourceInstance(task)) as source:
+        _repeat(task, source)
+
+
+def _repeat(task: Task, source: SourceInstance) -> None:
     backoff_s = _BACKOFF_S
     while not task.stopping.is_set():
         task.attempt_at = time.monotonic()
         try:
-            _attempt(task)
+            _attempt(task, source)
         except FatalError as error:
             task.on_error(error, "failed")
             return
@@ -39,10 +45,10 @@ def run_task(task: Task) -> None:
     task.status.state = "stopped"
 
 
-def _attempt(task: Task) -> None:
+def _attempt(task: Task, source: SourceInstance) -> None:
     options = task.connector.options
     if isinstance(options, SourceOptions):
-        run_source(task, options)
+        run_source(task, options, source)
         return
     # A sink's input topics are left to their writer, which knows the partitions and settings.
     if options.dead_letters is not None:

@@ -9,7 +9,7 @@ import stat
 import sys
 import time
 from codecs import BOM_UTF8
-from contextlib import suppress
+from contextlib import closing, suppress
 from functools import partial
 from itertools import accumulate, repeat
 from pathlib import Path
@@ -18,12 +18,11 @@ from typing import TYPE_CHECKING
 from xxhash import xxh3_64_hexdigest
 
 from streambus_connect._plugin import SourceRecord
-from streambus_connect.errors import ConnectError
+from streambus_connect._tail.content import COMPRESSED, SAMPLE_BYTES, Archive, UnsupportedFileError
 
 if TYPE_CHECKING:
     from streambus_connect._tail.position import Cursor
 
-_SAMPLE_BYTES = 512
 _CHUNK_BYTES = 256 * 1024
 LINE_BYTES_MAX = 16 * 1024 * 1024
 """No topic accepts more. The runtime refuses shorter lines that exceed the topic's limit."""
@@ -37,10 +36,6 @@ _NOT_LINES = re.compile(
 """The signatures of gzip, compress, bzip2, xz, zstd, lz4 and zip; the BOMs of UTF-16 and UTF-32."""
 _DEFAULTS = [repeat(SourceRecord._field_defaults[name]) for name in SourceRecord._fields[4:]]
 _new_record = partial(tuple.__new__, SourceRecord)  # the constructor is a slow Python function
-
-
-class UnsupportedFileError(ConnectError):
-    """A file cannot be split at line feeds."""
 
 
 class _Origin(tuple[str, int]):
@@ -61,10 +56,18 @@ def _stamp(status: os.stat_result) -> tuple[int, ...]:
     return status.st_dev, status.st_size, status.st_ctime_ns
 
 
+def _is_unread_rotation(cursor: Cursor) -> bool:
+    """Such a file has no hash yet, and a later rotation may reuse both its name and its inode."""
+    if cursor.offset or not cursor.unread_bytes:
+        return False
+    live = Path(os.path.realpath(cursor.name))
+    return cursor.path != str(live) and cursor.path.startswith(str(live.with_suffix("")))
+
+
 def is_prefix(copy: str, original: str) -> bool:
     """Whether a file's first and last bytes are at the same offsets in another."""
     with suppress(OSError), open(copy, "rb") as one, open(original, "rb") as other:
-        size = min(end := os.fstat(one.fileno()).st_size, _SAMPLE_BYTES)
+        size = min(end := os.fstat(one.fileno()).st_size, SAMPLE_BYTES)
         return all(
             os.pread(one.fileno(), size, at) == os.pread(other.fileno(), size, at)
             for at in (0, end - size)
@@ -79,12 +82,16 @@ class TailedFile:
         descriptor: -1 while the file is closed.
         has_unread: Whether `read` may find more lines.
         is_rotated: Whether the file has left the cursor's name.
+        is_detached: Whether only the descriptor still leads to the file.
+        copy_inode: The inode of a detached file's copy, once that is found.
     """
 
     def __init__(self, cursor: Cursor) -> None:
         self.cursor = cursor
         self.descriptor = -1
-        self.has_unread = self.is_rotated = self._is_quiet = False
+        self.has_unread = self.is_rotated = self.is_detached = self._is_quiet = False
+        self.copy_inode: int | None = None
+        self._archive: Archive | None = None
         self._stamp: tuple[int, ...] = ()
         self._changed_at = 0.0
 
@@ -92,6 +99,11 @@ class TailedFile:
     def is_finished(self) -> bool:
         """Whether the file is read to its end, and has not changed for a while."""
         return self._is_quiet and not self.has_unread
+
+    @property
+    def is_compressed(self) -> bool:
+        """Whether the file is a compressed rotation, which never changes."""
+        return self.cursor.path.endswith(COMPRESSED)
 
     def open(self, path: str) -> bool:
         """Open a path, if it leads to the cursor's file."""
@@ -101,9 +113,14 @@ class TailedFile:
         except FileNotFoundError:
             return False
         status = os.fstat(self.descriptor)
-        if status.st_ino == cursor.inode and stat.S_ISREG(status.st_mode):
+        is_same_kind = (
+            stat.S_ISREG(status.st_mode) and path.endswith(COMPRESSED) == self.is_compressed
+        )
+        if status.st_ino == cursor.inode and is_same_kind:
             if (generation := _generation(self.descriptor)) and cursor.generation:
                 is_same = generation == cursor.generation
+            elif self.is_compressed or _is_unread_rotation(cursor):
+                is_same = status.st_mtime_ns == cursor.modified_ns
             elif cursor.offset:
                 is_same = path == cursor.path or self.is_intact()
             else:  # only the name can show that no unrelated file has reused the inode
@@ -116,9 +133,45 @@ class TailedFile:
 
     def close(self) -> None:
         """Release the descriptor, if there is one."""
+        self._close_archive()
         descriptor, self.descriptor = self.descriptor, -1
         if descriptor >= 0:
             os.close(descriptor)
+
+    def _close_archive(self) -> None:
+        if self._archive:
+            self._archive.close()
+            self._archive = None
+            os.lseek(self.descriptor, 0, os.SEEK_SET)
+
+    def pread(self, size: int, offset: int) -> bytes:
+        """Read the uncompressed content of the open file."""
+        if not self.is_compressed:
+            return os.pread(self.descriptor, size, offset)
+        self._archive = self._archive or Archive(self.cursor.path, self.descriptor)
+        return self._archive.pread(size, offset)
+
+    def is_copied_to(self, path: str, status: os.stat_result, *, is_whole: bool) -> bool:
+        """Whether another file has this file's content.
+
+        Args:
+            path: The other file.
+            status: Its status.
+            is_whole: Whether it must have all bytes that were seen. Otherwise the start of an open
+                file is enough, because lines can follow the copying.
+        """
+        cursor = self.cursor
+        with closing(copy := TailedFile(cursor.moved(path, status))):
+            if not copy.open(path):
+                return False
+            if self.descriptor >= 0 and not is_whole:
+                ours, theirs = self.pread(SAMPLE_BYTES, 0), copy.pread(SAMPLE_BYTES, 0)
+                return ours.startswith(theirs) and bool(ours) == bool(theirs)
+            end = cursor.offset + cursor.unread_bytes
+            if self.descriptor >= 0:
+                size = min(end, SAMPLE_BYTES)
+                return all(self.pread(size, at) == copy.pread(size, at) for at in (0, end - size))
+            return copy.is_intact() and (not is_whole or status.st_size >= end)
 
     def is_at(self, path: str, status: os.stat_result) -> bool:
         """Whether a path leads to this file. A file that has changed is left open."""
@@ -129,6 +182,10 @@ class TailedFile:
 
     def observe(self, status: os.stat_result, *, is_rotated: bool) -> bool:
         """Note the file's present state; return False if it was truncated."""
+        if self.is_compressed:
+            self._stamp, self.has_unread = _stamp(status), self.cursor.unread_bytes > 0
+            self._is_quiet = self.is_rotated = True
+            return True
         if has_changed := _stamp(status) != self._stamp:
             has_shrunk = not self.cursor.offset and status.st_size < self.cursor.unread_bytes
             if has_shrunk or not self.is_intact():
@@ -140,7 +197,7 @@ class TailedFile:
         if has_changed or is_quiet != self._is_quiet:
             self.cursor.unread_bytes = max(status.st_size - self.cursor.offset, 0)
             self.has_unread = self.cursor.unread_bytes > 0
-        self._is_quiet, self.is_rotated, self.cursor.missing_since_s = is_quiet, is_rotated, None
+        self._is_quiet, self.is_rotated = is_quiet, is_rotated
         return True
 
     def suspend(self) -> None:
@@ -148,8 +205,8 @@ class TailedFile:
         self._stamp, self.has_unread, self._is_quiet = (), False, False
 
     def _samples(self) -> tuple[bytes, bytes]:
-        size = min(offset := self.cursor.offset, _SAMPLE_BYTES)
-        return os.pread(self.descriptor, size, 0), os.pread(self.descriptor, size, offset - size)
+        size = min(offset := self.cursor.offset, SAMPLE_BYTES)
+        return self.pread(size, 0), self.pread(size, offset - size)
 
     def is_intact(self, samples: tuple[bytes, bytes] | None = None) -> bool:
         """Whether the file still has the bytes that were read."""
@@ -169,12 +226,14 @@ class TailedFile:
     def read(self, topic: str, key: bytes | None, lines_max: int) -> list[SourceRecord]:
         """Read the lines of one chunk, and advance the cursor."""
         cursor, size = self.cursor, _CHUNK_BYTES
-        data = os.pread(self.descriptor, size, cursor.offset)
+        data = self.pread(size, cursor.offset)
         while len(data) == size < LINE_BYTES_MAX and b"\n" not in data and not cursor.is_skipping:
-            data = os.pread(self.descriptor, size := 4 * size, cursor.offset)
+            data = self.pread(size := 4 * size, cursor.offset)
         status = os.fstat(self.descriptor)
         head, tail = self._samples()  # after the data, to detect a truncation during the read
         if not self.is_intact((head, tail)):
+            if self.is_compressed:
+                raise UnsupportedFileError(f"{cursor.path} has changed")
             self.suspend()
             return []
         if not head and _NOT_LINES.match(data):
@@ -197,7 +256,7 @@ class TailedFile:
             lines = data.split(b"\n", lines_max)
             used = len(data) - len(lines.pop())
             is_abandoned = self.is_rotated and self._is_quiet and _stamp(status) == self._stamp
-            if data and not lines and is_abandoned:
+            if data and not lines and (is_abandoned or self.is_compressed):
                 lines, used = [data], len(data)
             offsets = accumulate([len(line) + 1 for line in lines], initial=cursor.offset)
             origins = map(_Origin, zip(repeat(cursor.path), offsets))
@@ -206,10 +265,15 @@ class TailedFile:
             rows = zip(repeat(topic), lines, repeat(key), origins, *_DEFAULTS, strict=False)
             records = list(map(_new_record, rows))
 
-        head += data[: min(used, _SAMPLE_BYTES - len(head))]
-        tail += data[max(used - _SAMPLE_BYTES, 0) : used]
+        head += data[: min(used, SAMPLE_BYTES - len(head))]
+        tail += data[max(used - SAMPLE_BYTES, 0) : used]
         cursor.offset, cursor.modified_ns = cursor.offset + used, status.st_mtime_ns
-        cursor.fingerprint = xxh3_64_hexdigest(head + tail[-_SAMPLE_BYTES:])
+        cursor.fingerprint = xxh3_64_hexdigest(head + tail[-SAMPLE_BYTES:])
         self.has_unread = used > 0 and (used < len(data) or len(data) == size)
-        cursor.unread_bytes = max(status.st_size - cursor.offset, 0) if self.has_unread else 0
+        left_bytes = (
+            max(len(data) - used, 1) if self.is_compressed else status.st_size - cursor.offset
+        )
+        cursor.unread_bytes = max(left_bytes, 0) if self.has_unread else 0
+        if not self.has_unread:
+            self._close_archive()
         return records

@@ -14,7 +14,8 @@ from streambus_connect.errors import ConfigError, FatalError
 if TYPE_CHECKING:
     from streambus_connect._plugin import Json
 
-_VERSION = 1
+_VERSION, _SUSPECT_VERSION = 1, 2
+"""The second adds ``is_suspect``. It is written only while a cursor needs it."""
 _NUMBERS_BYTES_MAX = 140
 _Offset = Annotated[int, msgspec.Meta(ge=0)]
 
@@ -33,6 +34,8 @@ class Cursor(msgspec.Struct, array_like=True):
         modified_ns: The file's last known modification time.
         missing_since_s: When the file disappeared, in seconds since 1970.
         unread_bytes: How much was last seen after ``offset``; 0 for only an incomplete line.
+            For a compressed file, it is positive until the end is read.
+        is_suspect: Whether the file is gone, and may have had lines that the source never saw.
     """
 
     name: str
@@ -45,6 +48,23 @@ class Cursor(msgspec.Struct, array_like=True):
     modified_ns: int = 0
     missing_since_s: int | None = None
     unread_bytes: int = 0
+    is_suspect: bool = False
+
+    @property
+    def identity(self) -> tuple[str, int, int]:
+        """What stays the same while the file is read and renamed."""
+        return self.name, self.inode, self.generation
+
+    def moved(self, path: str, status: os.stat_result) -> Cursor:
+        """A cursor at the same offset of another file, whose end is not known yet."""
+        return msgspec.structs.replace(
+            self,
+            path=path,
+            inode=status.st_ino,
+            generation=0,
+            modified_ns=status.st_mtime_ns,
+            unread_bytes=min(status.st_size, 1),
+        )
 
     def stored_bytes(self) -> int:
         """An upper bound for this cursor's share of a checkpoint."""
@@ -75,15 +95,19 @@ def _quote(path: str) -> str:
 def encode_position(host: str, cursors: list[Cursor]) -> Json:
     """Convert cursors to JSON. A path that equals the name is left empty."""
     files = [
-        [_quote(name), "" if path == name else _quote(path), *numbers]
-        for name, path, *numbers in map(msgspec.structs.astuple, cursors)
+        [_quote(name), "" if path == name else _quote(path), *numbers] + [True] * is_suspect
+        for name, path, *numbers, is_suspect in map(msgspec.structs.astuple, cursors)
     ]
-    return {"version": _VERSION, "host": host, "files": files}
+    version = _SUSPECT_VERSION if any(each.is_suspect for each in cursors) else _VERSION
+    return {"version": version, "host": host, "files": files}
 
 
 def decode_position(position: Json | None) -> TailPosition:
     """Validate a position; raise `FatalError` if it is not one of this release."""
-    if isinstance(position, dict) and position.get("version", _VERSION) != _VERSION:
+    if isinstance(position, dict) and position.get("version", _VERSION) not in (
+        _VERSION,
+        _SUSPECT_VERSION,
+    ):
         raise FatalError("a newer release wrote the position; upgrade streambus-connect")
     try:
         decoded = msgspec.convert(position or {}, TailPosition)

@@ -16,10 +16,20 @@ from msgspec import Meta
 
 from streambus_client.errors import NotAllowedError, TopicNotFoundError
 from streambus_connect._config.options import check_topic_name
-from streambus_connect._plugin import Context, Finding, Json, Limits, Reset, Source, SourceRecord
+from streambus_connect._plugin import (
+    Context,
+    Finding,
+    Json,
+    Limits,
+    Reset,
+    Source,
+    SourceRecord,
+    TableState,
+)
 from streambus_connect._tail.file import LINE_BYTES_MAX, TailedFile
+from streambus_connect._tail.listing import matching_files, name_matches
 from streambus_connect._tail.position import FileStreamOffset, decode_position, encode_position
-from streambus_connect._tail.tracker import Tracker, matching_files, name_matches
+from streambus_connect._tail.tracker import Tracker
 from streambus_connect.errors import ConfigError, FatalError, GapError, OutageError
 
 if TYPE_CHECKING:
@@ -35,6 +45,7 @@ class TailSettings:
     paths: Annotated[tuple[Annotated[str, Meta(pattern=r"^[^\0]+$")], ...], Meta(min_length=1)]
     topic: str
     key: Literal["path", "none"] = "path"
+    rotated_folders: tuple[Annotated[str, Meta(pattern=r"^[^\0]+$")], ...] = ()
 
     def __post_init__(self) -> None:
         check_topic_name("topic", self.topic)
@@ -54,6 +65,7 @@ class TailSource(Source):
     """Writes each complete line of the matching files as a record."""
 
     settings: TailSettings
+    reopens = True
 
     def __init__(self, settings: TailSettings, context: Context) -> None:
         super().__init__(settings, context)
@@ -61,16 +73,17 @@ class TailSource(Source):
         self._patterns = [str(folder / Path(each).expanduser()) for each in settings.paths]
         # Each scan repeats its warnings, and the context remembers only a few.
         self._warn: Callable[[str], None] = lru_cache(10_000)(context.warn)
-        self._tracker = Tracker(self._patterns, self._warn)
+        self._folders = [str(Path(each).expanduser()) for each in settings.rotated_folders]
+        self._tracker = Tracker(self._patterns, self._folders, self._warn)
         self._turns: dict[str, list[TailedFile]] = {}  # files with unread lines, by name
         self._scan_at = 0.0
 
     def open(self, position: Json | None) -> None:
         """Find the files of a position."""
         stored = decode_position(position)
-        known = list(map(TailedFile, stored.files))
+        self._tracker.restore(stored.files)
+        known, self._turns, self._scan_at = self._tracker.files, {}, 0.0
         begun = {each for each in known if each.cursor.offset and not each.cursor.missing_since_s}
-        self._tracker.files = known
         self._tracker.scan()
         # A container's host name changes with each start, so the files decide.
         found = {each for each in self._tracker.files if each.cursor.missing_since_s is None}
@@ -93,10 +106,23 @@ class TailSource(Source):
         if gaps := self._tracker.gaps:
             others = f", as are lines of {len(gaps) - 1} more files" if gaps[1:] else ""
             raise GapError(
-                f"{gaps[0].unread_bytes} unread bytes after byte {gaps[0].offset} of {gaps[0].path}"
-                f" are gone{others}; to continue without them, run"
+                f"at least {gaps[0].unread_bytes} unread bytes after byte {gaps[0].offset} of"
+                f" {gaps[0].path} are gone{others}; to continue without them, run"
                 f" `streambus connect reset FILE {self.context.name} --accept-gap`"
             )
+
+    def _states(self) -> Iterator[TableState]:
+        """Why the topic may lack lines, although the source runs."""
+        if self._tracker.is_full:
+            problem = f"cannot read new files, because {len(self._tracker.files)} are tracked"
+            remedy = "delete old files, or divide the paths among several connectors"
+            yield TableState(self.settings.topic, "paused", "file_limit", problem, remedy)
+        for cursor in (each.cursor for each in self._tracker.files if each.cursor.is_suspect):
+            path = os.fsencode(cursor.path).decode(errors="replace")
+            problem = f"possible gap: any lines after byte {cursor.offset} of {path} are unread"
+            command = f"streambus connect reset FILE {self.context.name} --accept-gap"
+            remedy = f"to accept that, stop the source and run `{command}`"
+            yield TableState(path, "stale", "possible_gap", problem, remedy)
 
     def _take_over(self, offset: FileStreamOffset) -> None:
         path = (self.context.folder / offset.filename).resolve()
@@ -143,6 +169,7 @@ class TailSource(Source):
                 self._turns[name] = files
             elif files[1:] and not file.cursor.unread_bytes:  # else it has moved since the scan
                 self._turns[name] = files[1:]
+        self.context.set_tables(self._states())
         return records, self._position()
 
     def _scan(self) -> None:
@@ -160,7 +187,7 @@ class TailSource(Source):
             if file.descriptor >= 0 or file.open(file.cursor.path):
                 key = os.fsencode(file.cursor.name) if self.settings.key == "path" else None
                 records = file.read(self.settings.topic, key, lines_max)
-                if file.is_finished and not records:
+                if file.is_finished and not (records or file.is_compressed):
                     self._warn(_INCOMPLETE.format(file.cursor.path))
                 return records
             file.suspend()
@@ -176,25 +203,31 @@ class TailSource(Source):
     def check(self, position: Json | None) -> Iterator[Finding]:
         """Report patterns without files, and files that cannot be read to their end."""
         problems: list[str] = []
-        self._warn, self._tracker = problems.append, Tracker(self._patterns, problems.append)
+        self._warn, self._tracker = (
+            problems.append,
+            Tracker(self._patterns, self._folders, problems.append),
+        )
         self.open(position)
         for file in [each for each in self._tracker.files if each.has_unread]:
             count = len(problems)
             self._read_chunk(file, 1)
-            if len(problems) == count and self._seek(file):
+            if len(problems) == count and not file.is_compressed and self._seek(file):
                 self._warn(_INCOMPLETE.format(file.cursor.path))
         for each in dict.fromkeys(problems):
             problem, _, remedy = each.rpartition("; ")
             yield Finding(problem, remedy, is_error=problem.startswith("cannot read"))
+        for state in self._states():
+            yield Finding(state.problem, state.remedy, is_error=state.phase == "paused")
 
     def reset(self, position: Json | None, request: Reset) -> Json | None:
         """``latest`` skips the complete lines of all files, and ``accept-gap`` only lost ones."""
         if request.action == "accept-gap":
-            self._tracker.files = list(map(TailedFile, decode_position(position).files))
+            self._tracker.restore(decode_position(position).files)
             self._tracker.scan()
-            for cursor in self._tracker.gaps:
-                cursor.unread_bytes = 0
-            return self._position() if self._tracker.gaps else position
+            suspects = [each.cursor for each in self._tracker.files if each.cursor.is_suspect]
+            for cursor in (lost := [*self._tracker.gaps, *suspects]):
+                cursor.unread_bytes, cursor.is_suspect = 0, False
+            return self._position() if lost else position
         if request.action != "latest":
             return super().reset(position, request)
         self._tracker.scan()

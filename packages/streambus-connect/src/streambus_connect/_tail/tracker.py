@@ -1,35 +1,47 @@
 """Finds the files that match the patterns, and follows them through rotation.
 
 Rules:
-    1. A cursor follows its file: to another match, within its folder, or by its open descriptor.
-    2. When a name's newest file has left it, newer files such as ``NAME.1`` belong to that name
+    1. A cursor follows its file: to another match, within its folder, to a folder of rotations, or
+       by its open descriptor.
+    2. If the file is gone or truncated, the cursor moves to a rotation with the same content, which
+       may be compressed, or else to a replacement with that content. An open file is read to its
+       end first, and reserves its copy meanwhile.
+    3. When a name's newest file has left it, newer files such as ``NAME.1`` belong to that name
        too. They were created and rotated between two scans, or are copies of ``copytruncate``.
        The truncation of a file at offset 0 can leave no trace, so each of its changes may be one.
-    3. A missing file keeps its cursor for a day, unless a new file needs the room.
-    4. If a file with unread lines is missing, or truncated without a copy, that is a gap.
+    4. A missing file keeps its cursor for a day, unless a new file needs the room.
+    5. If a file with unread lines is missing without a copy, that is a gap. If it vanished while
+       the source was not scanning, it may have had more lines, and its cursor is suspect.
 """
 
 from __future__ import annotations
 
 import glob
+import math
 import os
-import re
 import resource
 import shlex
-import stat
 import time
 from contextlib import contextmanager, suppress
-from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
-from streambus_connect._tail.file import TailedFile, UnsupportedFileError, is_prefix
+from streambus_connect._tail.content import UnsupportedFileError, plain_name
+from streambus_connect._tail.file import TailedFile, is_prefix
+from streambus_connect._tail.listing import (
+    matching_files,
+    name_matches,
+    regular_files,
+    rotated_names,
+    subfolders,
+    with_inode,
+)
 from streambus_connect._tail.position import Cursor
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator
+    from collections.abc import Callable, Iterator
 
 _FILES_MAX = 1000
 _CHECKPOINT_BYTES_MAX = 700_000
@@ -39,68 +51,12 @@ _COPY_NS_MAX = 10 * 10**9
 """How long a file may still be written between its copy and its truncation."""
 _LISTINGS_MAX = 20
 """A rotation can hide a file from a listing, so a scan repeats it until two are equal."""
-_COMPRESSED = (".gz", ".bz2", ".xz", ".zst", ".lz4", ".zip", ".Z")
-
-
-def regular_files(paths: Iterable[str]) -> dict[str, os.stat_result]:
-    """The regular files among these paths, oldest first. ``app.2`` precedes ``app.1`` in a tie."""
-    found = []
-    for path in sorted(paths, reverse=True):
-        with suppress(OSError):
-            status = os.stat(path)
-            if stat.S_ISREG(status.st_mode) and not path.endswith(_COMPRESSED):
-                found.append((path, status))
-    return dict(sorted(found, key=lambda each: each[1].st_mtime_ns))
-
-
-def _walk(top: str, parents: tuple[tuple[int, int], ...] = ()) -> Iterator[str]:
-    """A folder and its visible subfolders, except those whose symlink leads back to a parent."""
-    with suppress(OSError):
-        status = os.stat(top)
-        if (identity := (status.st_dev, status.st_ino)) not in parents:
-            yield top
-            for each in list(os.scandir(top)):
-                if not each.name.startswith(".") and (each.is_symlink() or each.is_dir()):
-                    yield from _walk(f"{each.path}/", (*parents, identity))
-
-
-def _glob(pattern: str) -> Iterator[str]:
-    """Expand ``**`` here, because `glob` needs exponential time if symlinks form cycles."""
-    head, is_recursive, rest = re.sub(r"/\*\*$", "/**/*", pattern).partition("/**/")
-    if not is_recursive:
-        yield from glob.glob(pattern)  # `Path.glob` would match the hidden files of editors
-        return
-    for top in glob.glob(f"{head}/"):
-        for folder in _walk(top):
-            yield from _glob(glob.escape(folder) + rest)
-
-
-def matching_files(*patterns: str) -> dict[str, os.stat_result]:
-    """The regular files that match absolute patterns, oldest first."""
-    return regular_files(path for each in patterns for path in _glob(each))
-
-
-def name_matches(name: str, pattern: str) -> bool:
-    """Whether a pattern would match a path, which need not exist."""
-    is_same_depth = "**" in pattern or pattern.count("/") == name.count("/")
-    return is_same_depth and fnmatchcase(name, pattern.replace("**/", "*"))
-
-
-def _with_inode(files: dict[str, os.stat_result], inode: int) -> list[tuple[str, os.stat_result]]:
-    return [(os.path.realpath(path), each) for path, each in files.items() if each.st_ino == inode]
-
-
-def _rotated_names(live: Path, example: Path) -> re.Pattern[str]:
-    """Match ``app.log.1``, ``app-2027-01-31.log``, and names that are numbered like an example.
-
-    Without such an example, ``app-2.log`` may be another live log.
-    """
-    stem, suffix = re.escape(live.stem), re.escape(live.suffix)
-    forms = [rf"{stem}{suffix}[.-]\d[\d._-]*", rf"{stem}[._-]20\d\d(-?\d\d){{2}}[\dT._-]*{suffix}"]
-    head, has_stem, tail = example.name.partition(live.stem)
-    if has_stem and example.name != live.name:
-        forms.append(stem.join(re.sub(r"\d+", r"\\d+", re.escape(x)) for x in (head, tail)))
-    return re.compile(rf"(?!{stem}{suffix}$)({'|'.join(forms)})")
+_WATCHED_S_MAX = 20
+"""After a longer time between two scans, files may have come and gone unseen."""
+_RETIRED_NS = 3600 * 10**9
+"""A file that is this much older than the newest one is no longer written."""
+_NO_INODE = 0
+"""Marks a cursor whose content is gone, even if its file still exists."""
 
 
 class Tracker:
@@ -110,13 +66,18 @@ class Tracker:
         files: The tracked files; those with the same name are in rotation order.
         matches: The files that matched a pattern in the last scan.
         gaps: The cursors whose unread lines are gone.
+        is_full: Whether the last scan had no room for a new file.
     """
 
-    def __init__(self, patterns: list[str], warn: Callable[[str], None]) -> None:
+    def __init__(
+        self, patterns: list[str], rotated_folders: list[str], warn: Callable[[str], None]
+    ) -> None:
         self.files: list[TailedFile] = []
         self.matches: dict[str, os.stat_result] = {}
         self.gaps: list[Cursor] = []
-        self._patterns, self._warn = patterns, warn
+        self.is_full = False
+        self._patterns, self._rotated_folders, self._warn = patterns, rotated_folders, warn
+        self._scanned_at, self._is_watching = -math.inf, False
         self._open: dict[TailedFile, None] = {}  # least recently used first
         self._open_max = min(resource.getrlimit(resource.RLIMIT_NOFILE)[0] // 4, _FILES_MAX)
         self._folders: dict[str, dict[str, os.stat_result]] = {}  # listed in this scan
@@ -142,6 +103,8 @@ class Tracker:
         except UnsupportedFileError as error:
             self._warn(f"{error}, and is skipped; convert it to plain UTF-8")
             file.has_unread, file.cursor.unread_bytes = False, 0
+            if file.is_compressed:
+                self._suspect(file.cursor)
         finally:
             if file.descriptor < 0 or file.cursor.offset != offset:
                 self._open.pop(file, None)
@@ -157,21 +120,53 @@ class Tracker:
         while self._open:
             self._open.popitem()[0].close()
 
+    def restore(self, cursors: list[Cursor]) -> None:
+        """Return to stored cursors. Open files stay open, because they may have been deleted."""
+        opened = {x.cursor.identity: x for x in self.files if x.descriptor >= 0}
+        self.files, self.gaps = list(map(TailedFile, cursors)), []
+        kept = [(x, old) for x in self.files if (old := opened.pop(x.cursor.identity, None))]
+        names = {each.name for each in cursors}
+        for (name, inode, generation), old in opened.items():  # found after the checkpoint
+            if name not in names and not old.is_compressed:
+                self.files.append(TailedFile(Cursor(name, old.cursor.path, inode, generation)))
+                kept.append((self.files[-1], old))
+            elif not os.fstat(old.descriptor).st_nlink:
+                self._suspect(old.cursor)
+        for file, old in kept:
+            file.descriptor = os.dup(old.descriptor)
+        self.close()
+        self._open = {file: None for file, _ in kept}
+
     def scan(self) -> None:
         """Find each cursor's file, and create cursors for new files."""
+        self._is_watching = time.monotonic() < self._scanned_at + _WATCHED_S_MAX
+        self._scanned_at, self.is_full = time.monotonic(), False
         self._stored_bytes = sum(file.cursor.stored_bytes() for file in self.files)
         newest = {file.cursor.name: (file, file.cursor.modified_ns) for file in self.files}
-        for file in self._follow_all():
+        retired_ns = max((time_ns for _, time_ns in newest.values()), default=0) - _RETIRED_NS
+        lost = [*self._follow_all(), *(each for each in self.files if each.is_detached)]
+        truncated = {each for each in lost if each.cursor.inode == _NO_INODE}
+        # A short file, such as a mere header, would also match the copy of a longer one.
+        for file in sorted(lost, key=lambda each: -each.cursor.offset):
+            last = newest.get(file.cursor.name, (file, 0))[0]
             with self.using(file):
-                self._on_missing(file, newest.get(file.cursor.name, (file, 0))[0])
-        tracked, self._expendable = set(self.files), self._find_expendable()
+                if file.descriptor >= 0:
+                    self._on_detached(file, last)
+                elif copy := self._find_copy(file, last):
+                    self._move(file, *copy)
+                else:
+                    self._on_missing(file, last, retired_ns)
+        self._expendable = self._find_expendable()
         rotating = set()
         for name, (file, modified_ns) in newest.items():
             is_missing = file.cursor.missing_since_s is not None
-            is_truncated = file not in tracked and not is_missing
-            if (file.is_rotated or is_missing or is_truncated) and self._is_wanted(name):
-                if not self._add_rotated(file.cursor, modified_ns, is_truncated=is_truncated):
+            if (file.is_rotated or is_missing) and self._is_wanted(name):
+                since_ns = modified_ns + (file.cursor.inode == _NO_INODE)  # after a short copy
+                known = set() if file.cursor.offset or is_missing else set(self.files) - {file}
+                if not self._add_rotated(file.cursor, since_ns, is_truncated=file in truncated):
                     rotating.add(name)
+                if not (file.cursor.offset or is_missing):  # a later file may have reused its inode
+                    self.files.sort(key=lambda x: -1 if x in known else x.cursor.modified_ns)
             elif not file.cursor.offset and file.cursor.modified_ns > modified_ns:
                 self._add_rotated(file.cursor, modified_ns + 1, is_truncated=False)
                 self.files.sort(key=lambda each: each is file)
@@ -212,97 +207,217 @@ class Tracker:
         return name in self.matches or any(name_matches(name, each) for each in self._patterns)
 
     def _siblings(self, path: str) -> dict[str, os.stat_result]:
-        if (folder := path.rpartition("/")[0]) not in self._folders:
+        return self._listing(path.rpartition("/")[0])
+
+    def _listing(self, folder: str) -> dict[str, os.stat_result]:
+        if folder not in self._folders:
             paths = glob.glob(f"{glob.escape(folder)}/*", include_hidden=True)
             self._folders[folder] = regular_files(paths)
         return self._folders[folder]
+
+    def _rotations(self, cursor: Cursor, *, is_verified: bool) -> dict[str, os.stat_result]:
+        """The untracked files that are named like rotations of a cursor's name, oldest first.
+
+        A caller that verifies their content also gets names that may belong to another log.
+        """
+        live = Path(os.path.realpath(cursor.name))
+        examples = [
+            cursor.path,
+            *(x.cursor.path for x in self.files if x.cursor.name == cursor.name),
+        ]
+        folders = {str(Path(x).parent) for x in examples if Path(x).name != live.name}
+        folders.update(self._folders_near(str(live), has_subfolders=is_verified))
+        names = rotated_names(live, examples + [f"{live.stem}.1{live.suffix}"] * is_verified)
+        found = [
+            (path, status)
+            for folder in sorted(folders)
+            for path, status in self.untracked(self._listing(folder))
+            if names.fullmatch(path.rpartition("/")[2])
+            # A compressor removes its input when it has finished.
+            and (
+                plain_name(path) in (path, str(live))
+                or plain_name(path) not in self._listing(folder)
+            )
+        ]
+        return dict(sorted(found, key=lambda each: each[1].st_mtime_ns))
+
+    def _folders_near(self, path: str, *, has_subfolders: bool) -> list[str]:
+        folder = Path(path).parent
+        named = [os.path.realpath(folder / each) for each in self._rotated_folders]
+        return [str(folder), *named, *(subfolders(str(folder)) if has_subfolders else ())]
+
+    def _is_sought(self, cursor: Cursor) -> bool:
+        """Whether to search widely for a file: when it goes missing, and at each start."""
+        is_new = cursor.missing_since_s is None or not self._is_watching
+        return is_new and self._is_wanted(cursor.name)
 
     def _candidates(self, file: TailedFile) -> Iterator[tuple[str, os.stat_result]]:
         """The paths at which a file may be, cheapest first."""
         cursor = file.cursor
         if is_wanted := self._is_wanted(cursor.name):
             yield from regular_files([cursor.path]).items()
-        yield from _with_inode(self.matches, cursor.inode)
+        yield from with_inode(self.matches, cursor.inode)
         if is_wanted:
-            yield from _with_inode(self._siblings(cursor.path), cursor.inode)
+            yield from with_inode(self._siblings(cursor.path), cursor.inode)
+        if self._is_sought(cursor) and (file.descriptor < 0 or os.fstat(file.descriptor).st_nlink):
+            for folder in self._folders_near(cursor.path, has_subfolders=True):
+                yield from with_inode(self._listing(folder), cursor.inode)
 
     def _follow(self, file: TailedFile) -> bool:
-        cursor = file.cursor
+        cursor, file.is_detached = file.cursor, False
         for path, status in self._candidates(file):
             if (status.st_dev, status.st_ino) not in self._claimed and file.is_at(path, status):
                 cursor.path = path
-                self._observe(file, status)
+                if not self._observe(file, status):
+                    return False
                 if not self._is_wanted(cursor.name):  # the file has moved along with its pattern
                     same = (n for n, s in self.matches.items() if os.path.samestat(s, status))
                     cursor.name = next(same)
                 return True
-        if file.descriptor >= 0:
-            self._observe(file, status := os.fstat(file.descriptor))
-            if not file.is_finished or file.descriptor < 0:
-                return True
-            file.close()
-            cursor.missing_since_s = int(time.time()) if status.st_nlink else 0
-        return False
+        file.is_detached = file.descriptor >= 0 and self._observe(file, os.fstat(file.descriptor))
+        return file.is_detached
 
-    def _on_missing(self, file: TailedFile, newest: TailedFile) -> None:
+    def _find_copy(self, file: TailedFile, newest: TailedFile) -> tuple[str, os.stat_result] | None:
+        """Apply rule 2. Without bytes to compare, the first later rotation is the copy."""
         cursor = file.cursor
-        if cursor.unread_bytes and self._is_wanted(cursor.name):
+        is_needed = file is newest or cursor.offset or cursor.unread_bytes
+        if (
+            not is_needed
+            or not self._is_sought(cursor)
+            or (file.is_compressed and not (cursor.unread_bytes or cursor.is_suspect))
+        ):
+            return None
+        since_ns = cursor.modified_ns - (_COPY_NS_MAX if cursor.offset else 0)
+        rotations = self._rotations(cursor, is_verified=cursor.offset > 0).items()
+        for path, status in sorted(rotations, key=lambda x: x[1].st_mtime_ns < cursor.modified_ns):
+            if status.st_mtime_ns < since_ns:
+                continue
+            try:
+                if status.st_ino == file.copy_inode or file.is_copied_to(
+                    path, status, is_whole=False
+                ):
+                    return path, status
+            except (UnsupportedFileError, PermissionError):
+                if file.descriptor >= 0:  # it needs no copy, and this one is the likeliest
+                    return path, status
+        if file is newest and cursor.offset and cursor.inode != _NO_INODE:
+            for path, status in self.untracked(regular_files([os.path.realpath(cursor.name)])):
+                if path == cursor.path and file.is_copied_to(path, status, is_whole=True):
+                    return path, status
+        return None
+
+    def _move(self, file: TailedFile, path: str, status: os.stat_result) -> None:
+        """Continue in a copy. If that has just moved, the next scan follows it."""
+        is_read = file.is_finished and file.is_rotated
+        file.close()
+        file.suspend()
+        file.cursor, file.is_detached, file.copy_inode = (
+            file.cursor.moved(path, status),
+            False,
+            None,
+        )
+        file.is_rotated = True
+        if is_read:
+            file.cursor.unread_bytes = 0
+        if file.open(path):
+            self._observe(file, status)
+
+    def _on_detached(self, file: TailedFile, newest: TailedFile) -> None:
+        cursor, is_linked = file.cursor, os.fstat(file.descriptor).st_nlink > 0
+        copy = None if is_linked else self._find_copy(file, newest)
+        if copy and (file.is_finished or copy[0] == os.path.realpath(cursor.name)):
+            self._move(file, *copy)
+        elif copy:
+            cursor.path, file.copy_inode = (
+                cursor.path if file.is_compressed else plain_name(copy[0]),
+                copy[1].st_ino,
+            )
+            self._claimed.add((copy[1].st_dev, copy[1].st_ino))
+        elif file.is_finished:
+            file.close()
+            cursor.missing_since_s = int(time.time()) if is_linked else 0
+            self._on_missing(file, newest, 0)
+        elif file is newest and not self._is_watching and cursor.name in self.matches:
+            self._suspect(cursor)  # its successors may be gone as well
+
+    def _on_missing(self, file: TailedFile, newest: TailedFile, retired_ns: int) -> None:
+        cursor, is_wanted = file.cursor, self._is_wanted(file.cursor.name)
+        is_new = cursor.missing_since_s is None
+        has_successor = newest is not file and newest.cursor.offset > 0
+        is_complete = has_successor or file.is_compressed or (file.is_rotated and file.is_finished)
+        if cursor.unread_bytes and is_wanted:
             with suppress(FileNotFoundError, NotADirectoryError):
                 os.stat(cursor.path)  # an inaccessible folder is no gap
             self.gaps.append(cursor)
-        if cursor.missing_since_s is None:
-            cursor.missing_since_s = int(time.time())
-            has_successor = newest is not file and newest.cursor.offset > 0
-            is_complete = has_successor or (file.is_rotated and file.is_finished)
-            if self._is_wanted(cursor.name) and not is_complete:
+        if is_new and is_wanted and not is_complete:
+            is_retired = cursor.name not in self.matches and cursor.modified_ns < retired_ns
+            cursor.is_suspect = not (self._is_watching or is_retired)
+            if cursor.inode != _NO_INODE:
                 self._warn(
-                    f"{cursor.path} is gone, with any lines after byte {cursor.offset}; keep"
-                    " rotated files in their folder, and use delaycompress"
+                    f"{cursor.path} is gone, with any lines after byte {cursor.offset}; keep more"
+                    " rotated files, in their folder or in rotated_folders"
                 )
+        if cursor.missing_since_s is None:
+            is_kept = cursor.inode != _NO_INODE or cursor.is_suspect
+            cursor.missing_since_s = int(time.time()) if is_kept else 0
         file.suspend()
         if time.time() > cursor.missing_since_s + _MISSING_S_MAX:
             self._forget(file)
 
-    def _observe(self, file: TailedFile, status: os.stat_result) -> None:
-        name = file.cursor.name
+    def _suspect(self, cursor: Cursor) -> None:
+        """Remember that lines may be missing after a cursor, which itself continues."""
+        if not any(x.cursor.is_suspect and x.cursor.path == cursor.path for x in self.files):
+            lost = replace(cursor, inode=_NO_INODE, unread_bytes=0, is_suspect=True)
+            lost.missing_since_s = int(time.time())
+            self.files.insert(0, TailedFile(lost))
+
+    def _observe(self, file: TailedFile, status: os.stat_result) -> bool:
+        """Claim a file that was found; return False if it was truncated."""
+        cursor, name = file.cursor, file.cursor.name
         named, folder = self.matches.get(name), name.rpartition("/")[0]
         is_rotated = not os.path.samestat(named, status) if named else os.access(folder, os.R_OK)
+        cursor.missing_since_s, cursor.is_suspect = None, False
         if file.observe(status, is_rotated=is_rotated or not status.st_nlink):
             self._claimed.add((status.st_dev, status.st_ino))
-        else:
-            self._warn(f"{name} was truncated; copytruncate can lose lines, so rotate by renaming")
-            if file.cursor.unread_bytes:
-                self.gaps.append(file.cursor)
-            self._forget(file)
+            return True
+        self._warn(f"{name} was truncated; copytruncate can lose lines, so rotate by renaming")
+        file.close()
+        file.suspend()
+        cursor.inode = _NO_INODE
+        return False
 
     def _add_rotated(self, newest: Cursor, since_ns: int, *, is_truncated: bool) -> bool:
-        """Apply rule 2. A copy of a truncated file continues at that file's offset.
+        """Apply rule 3.
 
         Returns False if another rotation has begun; the name's later files must then wait.
         """
-        name, truncated = newest.name, newest if is_truncated else None
-        rotated = _rotated_names(Path(base := os.path.realpath(name)), Path(newest.path))
-        is_copied = newest.path == base and (is_truncated or not newest.offset)
-        for path, status in self.untracked(self._siblings(base)):
-            if not rotated.fullmatch(path.rpartition("/")[2]):
-                continue
-            if truncated and status.st_mtime_ns >= since_ns - _COPY_NS_MAX:
-                self.gaps = [each for each in self.gaps if each is not truncated]
-                copy = replace(
-                    truncated, path=path, inode=status.st_ino, generation=0, unread_bytes=0
-                )
-                if self._add(copy, status):
-                    truncated = None
-                    continue
-                if status.st_mtime_ns <= since_ns:  # a copy that ends before the offset
-                    continue
+        name, base = newest.name, os.path.realpath(newest.name)
+        is_copied = is_truncated or (newest.path == base and not newest.offset)
+        for path, status in self.untracked(self._rotations(newest, is_verified=False)):
+            if newest.inode == _NO_INODE and 0 < since_ns - status.st_mtime_ns <= _COPY_NS_MAX:
+                self.gaps = [x for x in self.gaps if x is not newest]  # it ends before the offset
             if status.st_mtime_ns < since_ns or (is_copied and is_prefix(path, base)):
                 continue  # it is older, or a copy whose truncation has yet to follow
-            if self._make_room():
-                is_added = self._add(Cursor(name, path, status.st_ino), status)
-                if not is_added and not _with_inode(regular_files([path]), status.st_ino):
+            if newest.path.endswith(".tmp") and regular_files([newest.path]):
+                continue  # the temporary file is being copied or compressed
+            if self._has_moved(name):
+                return False
+            cursor = Cursor(name, path, status.st_ino).moved(path, status)
+            if self._make_room() and not self._add(cursor, status):
+                if not with_inode(regular_files([path]), status.st_ino):
                     return False
+                if not os.access(path, os.R_OK):
+                    self._suspect(cursor)
         return True
+
+    def _has_moved(self, name: str) -> bool:
+        """Whether a file of a name has left its path during this scan, perhaps for a copy."""
+        found = [x.cursor for x in self.files if x.cursor.name == name and not x.is_detached]
+        return any(
+            not with_inode(regular_files([each.path]), each.inode)
+            for each in found
+            if each.missing_since_s is None
+        )
 
     def _add(self, cursor: Cursor, status: os.stat_result) -> bool:
         for known in [each for each in self.files if each.cursor.inode == cursor.inode]:
@@ -319,10 +434,7 @@ class Tracker:
     def _make_room(self) -> bool:
         while len(self.files) >= _FILES_MAX or self._stored_bytes > _CHECKPOINT_BYTES_MAX:
             if (file := next(self._expendable, None)) is None:
-                self._warn(
-                    f"cannot read new files, because {len(self.files)} are tracked; delete old"
-                    " files, or divide the paths among several connectors"
-                )
+                self.is_full = True
                 return False
             self._forget(file)
         return True
@@ -332,7 +444,9 @@ class Tracker:
         rotated = [each for each in self.files if each.cursor.inode not in matched]
         yield from [each for each in rotated if each.is_rotated and each.is_finished]
         missing = [each for each in self.files if each.cursor.missing_since_s is not None]
-        yield from sorted(missing, key=lambda each: each.cursor.missing_since_s or 0)
+        yield from sorted(
+            missing, key=lambda x: (x.cursor.is_suspect, x.cursor.missing_since_s or 0)
+        )
 
     def _forget(self, file: TailedFile) -> None:
         file.close()

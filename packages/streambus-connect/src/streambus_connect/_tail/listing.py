@@ -1,0 +1,91 @@
+"""Lists the files that match patterns, and recognizes the names of rotations."""
+
+from __future__ import annotations
+
+import glob
+import os
+import re
+import stat
+from contextlib import suppress
+from fnmatch import fnmatchcase
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from streambus_connect._tail.content import COMPRESSED, plain_name
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator
+
+
+def regular_files(paths: Iterable[str]) -> dict[str, os.stat_result]:
+    """The regular files among these paths, oldest first. ``app.2`` precedes ``app.1`` in a tie."""
+    found = []
+    for path in sorted(paths, reverse=True):
+        with suppress(OSError):
+            status = os.stat(path)
+            if stat.S_ISREG(status.st_mode):
+                found.append((path, status))
+    return dict(sorted(found, key=lambda each: each[1].st_mtime_ns))
+
+
+def _walk(top: str, parents: tuple[tuple[int, int], ...] = ()) -> Iterator[str]:
+    """A folder and its visible subfolders, except those whose symlink leads back to a parent."""
+    with suppress(OSError):
+        status = os.stat(top)
+        if (identity := (status.st_dev, status.st_ino)) not in parents:
+            yield top
+            for each in list(os.scandir(top)):
+                if not each.name.startswith(".") and (each.is_symlink() or each.is_dir()):
+                    yield from _walk(f"{each.path}/", (*parents, identity))
+
+
+def _glob(pattern: str) -> Iterator[str]:
+    """Expand ``**`` here, because `glob` needs exponential time if symlinks form cycles."""
+    head, is_recursive, rest = re.sub(r"/\*\*$", "/**/*", pattern).partition("/**/")
+    if not is_recursive:
+        yield from glob.glob(pattern)  # `Path.glob` would match the hidden files of editors
+        return
+    for top in glob.glob(f"{head}/"):
+        for folder in _walk(top):
+            yield from _glob(glob.escape(folder) + rest)
+
+
+def matching_files(*patterns: str) -> dict[str, os.stat_result]:
+    """The uncompressed files that match absolute patterns, oldest first."""
+    return regular_files(
+        path for each in patterns for path in _glob(each) if not path.endswith(COMPRESSED)
+    )
+
+
+def name_matches(name: str, pattern: str) -> bool:
+    """Whether a pattern would match a path, which need not exist."""
+    is_same_depth = "**" in pattern or pattern.count("/") == name.count("/")
+    return is_same_depth and fnmatchcase(name, pattern.replace("**/", "*"))
+
+
+def subfolders(folder: str) -> list[str]:
+    """The visible folders directly inside a folder."""
+    return [each.rstrip("/") for each in glob.glob(f"{glob.escape(folder)}/*/")]
+
+
+def with_inode(files: dict[str, os.stat_result], inode: int) -> list[tuple[str, os.stat_result]]:
+    """Select the files that have an inode, and resolve their symlinks."""
+    return [(os.path.realpath(path), each) for path, each in files.items() if each.st_ino == inode]
+
+
+def rotated_names(live: Path, examples: Iterable[str]) -> re.Pattern[str]:
+    """Match ``app.log.1``, ``app-2027-01-31.log``, and names that are numbered like an example.
+
+    Without such an example, ``app-2.log`` may be another live log. Each name may have the
+    suffix of a compressed file.
+    """
+    stem, suffix = re.escape(live.stem), re.escape(live.suffix)
+    forms = [rf"{stem}{suffix}[.-]\d[\d._-]*", rf"{stem}[._-]20\d\d(-?\d\d){{2}}[\dT._-]*{suffix}"]
+    for example in {Path(plain_name(each)).name for each in examples} - {live.name}:
+        head, has_stem, tail = example.partition(live.stem)
+        if has_stem:
+            forms.append(stem.join(re.sub(r"\d+", r"\\d+", re.escape(x)) for x in (head, tail)))
+    packed = "|".join(map(re.escape, COMPRESSED))
+    return re.compile(
+        rf"(?!{stem}{suffix}$)({'|'.join(forms)})({packed})?|{stem}(\.\d+)?{suffix}({packed})"
+    )
