@@ -14,22 +14,42 @@ from streambus_client._producer.idempotence import SEQUENCE_MASK, Sequencer
 from streambus_client._producer.pipeline import Pipeline
 from streambus_client._producer.window import Window
 from streambus_client._types import TopicPartition
-from streambus_client.errors import ConnectionLostError, InvalidArgumentError, error_for
+from streambus_client.errors import (
+    ConnectionLostError,
+    InvalidArgumentError,
+    NotAllowedError,
+    error_for,
+)
 from streambus_protocol import (
+    ApiKey,
     BatchFlags,
     BrokerInfo,
     ErrorCode,
+    ErrorResponse,
+    FrameFlags,
     MetadataResponse,
     PartitionInfo,
     ProducedPartition,
     ProduceResponse,
     TopicInfo,
     decode_columns,
+    encode_frame,
+    encode_message,
     read_batch_header,
 )
+from tests.client.network.test_connection import connected
 
 NODES, PARTITIONS, KIB = (1, 2), (0, 1), 1024
 LOST = ConnectionLostError("a:1", "reset")
+
+
+def connection_error():
+    """The error of all requests on a connection that its broker ends."""
+    body = encode_message(ErrorResponse(ErrorCode.NOT_AUTHENTICATED, ""), 0)
+    flags = int(FrameFlags.RESPONSE | FrameFlags.ERROR)
+    with pytest.raises(NotAllowedError) as raised:
+        connected().receive(encode_frame(ApiKey.PRODUCE, 0, flags, 0, body))
+    return raised.value
 
 
 def refusal(code):
@@ -230,7 +250,7 @@ def test_much_younger_batch_does_not_expire_with_its_predecessor():
 
 @pytest.mark.parametrize(
     ("error", "failed_at"),
-    [(LOST, 99.0), (LOST, 100.0), (error_for(ErrorCode.NOT_AUTHENTICATED, "a:1", ""), 9.0)],
+    [(LOST, 99.0), (LOST, 100.0), (connection_error(), 9.0)],
     ids=["expires in the queue", "expires in flight", "fatal error of the connection"],
 )
 def test_written_successor_of_an_abandoned_batch_is_not_written_again(error, failed_at):
@@ -309,3 +329,15 @@ def test_window_follows_the_bandwidth():
     assert respond(128 * KIB, 0.08) > 1024 * KIB
     window.on_loss()
     assert window.request_bytes < 64 * KIB
+
+
+@pytest.mark.parametrize("code", [ErrorCode.MESSAGE_TOO_LARGE, ErrorCode.NOT_ALLOWED])
+def test_refusal_that_rules_out_no_duplicate_leaves_the_outcome_unknown(code):
+    run = Run()
+    batch, _ = run.submit(), run.submit()
+    for result in (LOST, ProduceResponse(0, (ProducedPartition(code, None, -1, -1, -1),))):
+        run.now += 1
+        run.refresh()
+        run.send(1).end(result)
+        run.pipelines[1].report(run.now)
+    assert (batch.outcome.error.code, batch.outcome.error.maybe_written) == (code, True)

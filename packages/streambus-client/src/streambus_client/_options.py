@@ -172,6 +172,11 @@ class ProducerOptions:
     now_ms: Callable[[], int]
 
     @property
+    def retries_freely(self) -> bool:
+        """Whether an additional attempt neither writes twice nor uses up a retry."""
+        return self.idempotent and self.retries_max is None
+
+    @property
     def repeatable(self) -> bool:
         """Whether a batch can be retried without being duplicated."""
         return self.idempotent and self.retries_max != 0

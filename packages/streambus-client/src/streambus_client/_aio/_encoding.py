@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from streambus_client._aio._driver import AsyncClient
+from streambus_client._aio._call_order import AsyncOrderingClient
 from streambus_client._arguments import (
     check_column,
     check_topic,
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from streambus_client._types import HeadersLike
 
 
-class AsyncEncodingClient(AsyncClient):
+class AsyncEncodingClient(AsyncOrderingClient):
     """Converts keys and values to bytes, and registers a topic's schemas on its first use."""
 
     _options: ProducerOptions
@@ -60,7 +60,8 @@ class AsyncEncodingClient(AsyncClient):
         headers = with_delay(headers, self._options.now_ms(), delay_ms)
         if delay_ms and not self._delay_limits.allows(self._session, name, delay_ms):
             fetch = partial(self._fetch_delay_limit, name)
-            check_delay(name, delay_ms, await self._run_shared(("delay", name), fetch))
+            limits = await self._in_order(name, partial(self._run_shared, ("delay", name), fetch))
+            check_delay(name, delay_ms, limits)
         return headers
 
     async def _fetch_delay_limit(self, topic: str) -> dict[str, str]:
@@ -71,7 +72,7 @@ class AsyncEncodingClient(AsyncClient):
         encoder = self._encoders.get(topic.name)
         if encoder is None or encoder.topic is not topic:
             register = partial(self._register, topic)
-            encoder = await self._run_shared(topic, register)
+            encoder = await self._in_order(topic.name, partial(self._run_shared, topic, register))
         return encoder
 
     async def _register(self, topic: Any) -> Encoder:

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 from streambus_client._aio._primitives import IS_ASYNC
 from streambus_client._arguments import check_function, validate_timeout
 from streambus_client._callbacks import run_callbacks
-from streambus_client._producer.outcome import Submitted, ranges_of
+from streambus_client._producer.outcome import Submitted, combined_error, ranges_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator
@@ -105,6 +105,7 @@ class AsyncSendManyFuture:
         Raises:
             TimeoutError: some records are still pending; their delivery continues.
             ClientError: why the first failed batch was not acknowledged; others may have been.
+                Its ``maybe_written`` is False only if no record of the call was written.
         """
         error = await self.exception(timeout)
         if error is not None:
@@ -120,11 +121,11 @@ class AsyncSendManyFuture:
         outcomes = [outcome for outcome, _, _, _ in self._parts]
         if not await wait_for_all(outcomes, self._done, validate_timeout(timeout)):
             raise TimeoutError("not all records are acknowledged yet")
-        first: Exception | None = None
+        results = []
         for outcome, index, _, count in self._parts:
             outcome.observed = True
-            first = first or outcome.error_of(index, count)
-        return first
+            results.append(outcome.error_of(index, count))
+        return combined_error(results)
 
 
 async def wait_for_all(pending: list[Outcome], completed: Signal, timeout_s: float | None) -> bool:

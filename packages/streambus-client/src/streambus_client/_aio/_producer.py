@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, overload
 
+from streambus_client._aio._primitives import IS_ASYNC
 from streambus_client._aio._producer_shell import AsyncProducerShell
 from streambus_client._arguments import topic_name, validate_timeout
 from streambus_client._group.transaction_input import select_input
@@ -208,8 +209,8 @@ class AsyncProducer(AsyncProducerShell):
             TopicNotFoundError, PartitionNotFoundError, RecordTooLargeError: the topic or the
                 partition does not exist, or the record exceeds a size limit.
             ClientError: the record was not acknowledged before the delivery deadline, or the broker
-                refused it. After ``ConnectionLostError`` and ``RequestTimedOutError`` the record
-                may still have been written, but never twice by an idempotent producer.
+                refused it. If its ``maybe_written`` is set, the record may still be written. An
+                idempotent producer writes it at most once, and before later records of its key.
 
         Cost:
             One round trip, once topic and leader are known.
@@ -277,6 +278,8 @@ class AsyncProducer(AsyncProducerShell):
             headers = await self._delayed(topic, headers, delay_ms)
         if partition is None and timestamp_ms is None and type(topic) is str:
             burst = self._core.bursts.get(topic)
+            if IS_ASYNC:
+                burst = None if self._call_queues and self._must_wait(topic) else burst
             if burst is not None:
                 future: AsyncSendFuture | None = burst.add(value, key, headers)
                 if future is not None:
@@ -285,6 +288,8 @@ class AsyncProducer(AsyncProducerShell):
             topic, value, key = await self._encode(topic, value, key)
             if partition is None and timestamp_ms is None and type(topic) is str:
                 burst = self._core.bursts.get(topic)  # tried twice, so that bytes skip all this
+                if IS_ASYNC:
+                    burst = None if self._call_queues and self._must_wait(topic) else burst
                 if burst is not None:
                     added: AsyncSendFuture | None = burst.add(value, key, headers)
                     if added is not None:

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 from streambus_client._aio._background import AsyncBackgroundSender
 from streambus_client._aio._encoding import AsyncEncodingClient
 from streambus_client._aio._futures import AsyncSendFuture, AsyncSendManyFuture
-from streambus_client._aio._primitives import IS_ASYNC, checkpoint, process_random
+from streambus_client._aio._primitives import IS_ASYNC, blocked_thread, checkpoint, process_random
 from streambus_client._arguments import (
     check_topic,
     validate_partition,
@@ -25,14 +25,17 @@ from streambus_client._options import EXIT_S, end_of_millisecond, wall_clock_ms
 from streambus_client._producer.core import (
     BURST_AFTER,
     RECORD_BYTES_MAX,
+    AppendResult,
     ProducerCore,
     SingleRecord,
     resolve_partition_count,
+    send_idempotent,
     too_large,
     validate_columns,
     validate_record,
 )
 from streambus_client._producer.encoding import encode_record
+from streambus_client._producer.fences import Fence
 from streambus_client._producer.plain_sends import PlainSendGuard
 from streambus_client._tracing import Tracing
 from streambus_client._types import RecordMetadata, TopicPartition, merge_health
@@ -80,8 +83,8 @@ class AsyncSendingClient(AsyncEncodingClient):
         refresh_share = process_random(self._session.options.random).uniform(*_REFRESH_SHARES)
         self._core = ProducerCore(self._session, self._options, refresh_share)
         self._background = AsyncBackgroundSender(self._core, self._runner)
-        self._sequencers: list[Sequencer] = []  # idle sequencers
-        self._submitted = False  # whether `send` may have to queue behind submitted records
+        self._sequencers: list[Sequencer] = []  # those of `send`
+        self._submitted = False  # whether `send` may have to follow earlier records
         self._closing = False  # once set, records are rejected: the last flush would miss them
         if IS_ASYNC:
             self._yield_at = 0.0
@@ -147,9 +150,41 @@ class AsyncSendingClient(AsyncEncodingClient):
             topic_id,
         )
 
-    def _release_sequencer(self, sequencer: Sequencer) -> None:
-        if not sequencer.exhausted:
-            self._sequencers.append(sequencer)
+    def _find_fence(self, where: TopicPartition, key: bytes | None) -> Fence | None:
+        fences = self._core.sender.fences
+        if where not in fences.of_sends:
+            return None
+        return fences.for_send(where, key, blocked_thread())
+
+    def _abandon_send(
+        self, where: TopicPartition, key: bytes | None, sequencer: Sequencer, error: BaseException
+    ) -> bool:
+        """Give up a failed send; return whether its sequencer now belongs to a fence."""
+        sequencer.bump_epoch(where)
+        if isinstance(error, ClientError) and not error.maybe_written:
+            return False
+        with self._lock:
+            self._submitted = True
+            self._core.sender.fences.add(where, Fence(sequencer, {key: blocked_thread()}))
+        return True
+
+    async def _send_fenced(
+        self, record: SingleRecord, key: bytes | None, fence: Fence
+    ) -> AppendResult:
+        """Send a record under the producer id of a fence that the caller has marked as busy."""
+        fences = self._core.sender.fences
+        try:
+            result = await self._run(send_idempotent(self._session, record, fence.sequencer, None))
+            with self._lock:
+                fences.remove(record.where, fence)
+        except BaseException:
+            with self._lock:
+                fence.sequencer.bump_epoch(record.where)
+                fence.keys[key] = blocked_thread()
+                if fence.sequencer.exhausted:
+                    fences.remove(record.where, fence)
+            raise
+        return result
 
     # --- Many records -----------------------------------------------------------------------------
 
@@ -177,8 +212,8 @@ class AsyncSendingClient(AsyncEncodingClient):
         core, background = self._core, self._background
         if IS_ASYNC:
             self._check_open()
-            if self._session.clock() >= self._yield_at:
-                await self._maybe_yield()
+            if self._call_queues or self._session.clock() >= self._yield_at:
+                await self._maybe_yield(topic)
                 check()
         count = 0
         try:
@@ -211,7 +246,7 @@ class AsyncSendingClient(AsyncEncodingClient):
                             )
                         break
                 if count:
-                    await self._wait_for_space(size_bytes)
+                    await self._in_order(topic, partial(self._wait_for_space, size_bytes))
                 else:
                     count = await self._cached_partition_count(topic, partition)
                 check()
@@ -220,6 +255,9 @@ class AsyncSendingClient(AsyncEncodingClient):
         except BaseException:
             self._wake_after_interruption()
             raise
+        if IS_ASYNC:  # noqa: SIM102 - the generator resolves whole statements
+            if self._call_queues:
+                self._end_call(topic)
         return future
 
     async def _submit_many(
@@ -244,7 +282,7 @@ class AsyncSendingClient(AsyncEncodingClient):
         try:
             for part in runs:
                 if IS_ASYNC:
-                    await self._maybe_yield()
+                    await self._maybe_yield(topic)
                 while True:
                     check()
                     with self._lock:
@@ -253,19 +291,23 @@ class AsyncSendingClient(AsyncEncodingClient):
                             self._submitted = True
                             batch, index = core.extend(part, timestamp_ms)
                             break
-                    await self._wait_for_space(part.size_bytes)
+                    await self._in_order(topic, partial(self._wait_for_space, part.size_bytes))
                 parts.append((batch.outcome, index, part.where, len(part.values)))
                 background.start()
-        except BaseException:
+        except BaseException as error:
             self._wake_after_interruption()
+            if parts and isinstance(error, ClientError):
+                error.maybe_written = True
             raise
+        if IS_ASYNC:
+            self._end_call(topic)
         return AsyncSendManyFuture(parts, background.batch_completed)
 
     if IS_ASYNC:
 
-        async def _maybe_yield(self) -> None:
-            if self._session.clock() >= self._yield_at:
-                await checkpoint()
+        async def _maybe_yield(self, topic: str) -> None:
+            if self._session.clock() >= self._yield_at or self._must_wait(topic):
+                await self._in_order(topic, checkpoint)
                 self._yield_at = self._session.clock() + _YIELD_INTERVAL_S
 
     async def _wait_for_space(self, size_bytes: int) -> None:
@@ -306,7 +348,7 @@ class AsyncSendingClient(AsyncEncodingClient):
         count = cluster.partition_count(topic) or 0
         if (partition or 0) < count:
             return count
-        return await self._fresh_partition_count(topic, partition)
+        return await self._in_order(topic, partial(self._fresh_partition_count, topic, partition))
 
     async def _partition_count(self, topic: str) -> int:
         check_topic(topic)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -9,6 +10,7 @@ import anyio
 
 from streambus_client._aio._futures import AsyncSendFuture
 from streambus_client._aio._pool import AsyncConnectionPool
+from streambus_client._aio._primitives import checkpoint
 from streambus_client._aio._producer_io import AsyncSendingClient
 from streambus_client._arguments import validate_partition, validate_timestamp
 from streambus_client._producer.core import (
@@ -25,18 +27,42 @@ from streambus_client.errors import (
 )
 
 if TYPE_CHECKING:
-    from streambus_client._types import HeadersLike
+    from streambus_client._producer.fences import Fence
+    from streambus_client._producer.idempotence import Sequencer
+    from streambus_client._types import HeadersLike, TopicPartition
 
 _CONCURRENT_SENDS_MAX = 64
-"""The most concurrent sends of an idempotent producer: each needs its own producer id."""
+"""The most concurrent idempotent sends to one partition: each needs its own producer id."""
+
+
+class _Sends:
+    """The sends to one partition that make their own requests.
+
+    Attributes:
+        records: the key of each record whose order matters, and a token for any other.
+        slots: limits the requests in flight.
+        sequencers: those that are in use.
+        id_requests: how often a send has needed a new producer id.
+    """
+
+    def __init__(self) -> None:
+        self.records: set[object] = set()
+        self.slots = anyio.Semaphore(_CONCURRENT_SENDS_MAX)
+        self.sequencers: set[Sequencer] = set()
+        self.id_requests = 0
 
 
 class AsyncProducerShell(AsyncSendingClient):
-    """Completes the shared producer: ``send`` makes its request in the calling task."""
+    """Completes the shared producer: ``send`` makes its request in the calling task.
+
+    A record that must follow another in flight joins a batch instead.
+    """
 
     def _init_process_state(self) -> None:
         super()._init_process_state()
-        self._send_slots = anyio.Semaphore(_CONCURRENT_SENDS_MAX)
+        self._sends: defaultdict[TopicPartition, _Sends] = defaultdict(_Sends)
+        self._sending: set[TopicPartition] = set()
+        self._core.sender.sending = self._sending
         self._send_pool = AsyncConnectionPool(self._session, self._tasks)
 
     async def _close_resources(self) -> None:
@@ -57,14 +83,21 @@ class AsyncProducerShell(AsyncSendingClient):
             partition = validate_partition(partition)
         size_bytes, flat_headers = validate_record(topic, value, key, headers)
         self._check_open()
-        count = self._core.cached_partition_count(
-            topic, partition
-        ) or await self._fresh_partition_count(topic, partition)
+        is_ordered = key is not None or partition is not None
+        if not (count := self._core.cached_partition_count(topic, partition)):
+            look_up = partial(self._fresh_partition_count, topic, partition)
+            count = await (self._in_order(topic, look_up) if is_ordered else look_up())
+        elif is_ordered and self._must_wait(topic):
+            await self._in_order(topic, checkpoint)
         where = self._core.choose_partition(topic, key, partition, count)
         self._core.partitioner.batch_closed(topic, where.partition)
-        if self._core.accumulator.has_batches(where):
-            if not self._core.accumulator.has_room(size_bytes):
-                await self._wait_for_space(size_bytes)
+        sends, fence = self._sends[where], self._find_fence(where, key)
+        # Unacknowledged requests stay in order only on one connection, so they join no batch.
+        token = key if is_ordered and self._options.acks else object()
+        if token in sends.records or self._core.must_queue(where, fence):
+            while not (self._closing or self._core.accumulator.has_room(size_bytes)):
+                await self._in_order(topic, partial(self._wait_for_space, size_bytes))
+            self._end_call(topic)
             self._check_accepting()
             try:
                 queued, index = self._core.append(
@@ -76,6 +109,9 @@ class AsyncProducerShell(AsyncSendingClient):
                     size_bytes,
                     pinned=partition is not None,
                 )
+                queued.has_sends, queued.due_at = True, queued.opened_at  # a send does not linger
+                self._core.sender.schedule(where)
+                self._background.start()
             except BaseException:
                 self._wake_after_interruption()
                 raise
@@ -83,13 +119,9 @@ class AsyncProducerShell(AsyncSendingClient):
             return await AsyncSendFuture._at(index, origin)
         topic_id = self._session.cluster.topic_id(topic)
         record = self._single_record(where, value, key, flat_headers, timestamp_ms, topic_id)
+        self._end_call(topic)
         try:
-            if self._options.idempotent:
-                async with self._send_slots:
-                    offset, append_time_ms = await self._send_idempotent(record)
-            else:
-                operation = send_one(self._session, record)
-                offset, append_time_ms = await self._run(operation, self._send_pool)
+            offset, append_time_ms = await self._send_directly(record, key, token, fence)
         except PartitionNotFoundError:
             now_count = self._session.cluster.partition_count(topic)
             if partition is not None or now_count is None or where.partition < now_count:
@@ -99,20 +131,66 @@ class AsyncProducerShell(AsyncSendingClient):
         stored_ms = timestamp_ms if append_time_ms < 0 else append_time_ms
         return RecordMetadata(topic, where.partition, offset, stored_ms)
 
-    async def _send_idempotent(self, record: SingleRecord) -> AppendResult:
-        """Send a record idempotently, under a producer id that no other task is using."""
-        while not self._sequencers:
-            # If this caller is cancelled, the next one gets the sequencer.
-            await self._run_shared(object(), partial(self._get_sequencer, record.deadline))
-        sequencer = self._sequencers.pop()
+    async def _send_directly(
+        self, record: SingleRecord, key: bytes | None, token: object, fence: Fence | None
+    ) -> AppendResult:
+        """Send a record in its own request, while the partition's later batches wait."""
+        where = record.where
+        sends = self._sends[where]
         try:
+            sends.records.add(token)
+            self._sending.add(where)
+            if fence is not None:
+                fence.is_busy = True
+                result = await self._send_fenced(record, key, fence)
+            elif self._options.idempotent:
+                async with sends.slots:
+                    result = await self._send_idempotent(record, key, sends)
+            else:
+                result = await self._run(send_one(self._session, record), self._send_pool)
+            self._end_send(where, token)
+        except BaseException:  # also if a signal handler has interrupted `_end_send`
+            if fence is not None:
+                fence.is_busy = False
+            self._end_send(where, token)
+            raise
+        return result
+
+    def _end_send(self, where: TopicPartition, token: object) -> None:
+        records = self._sends[where].records
+        records.discard(token)
+        if not records:
+            self._sending.discard(where)
+            if self._core.accumulator.has_batches(where):
+                self._core.sender.wakeups.wake_all()
+
+    async def _send_idempotent(
+        self, record: SingleRecord, key: bytes | None, sends: _Sends
+    ) -> AppendResult:
+        """Send a record under a producer id that no other task is using for its partition."""
+        while (sequencer := self._idle_sequencer(record.where, sends)) is None:
+            # The sends to different partitions share a new id, also if this caller is cancelled.
+            sends.id_requests += 1
+            job = "producer id", sends.id_requests
+            await self._run_shared(job, partial(self._get_sequencer, record.deadline))
+        try:
+            sends.sequencers.add(sequencer)
             operation = send_idempotent(self._session, record, sequencer, None)
             return await self._run(operation, self._send_pool)
-        except BaseException:
-            sequencer.bump_epoch(record.where)
+        except BaseException as error:
+            self._abandon_send(record.where, key, sequencer, error)
             raise
         finally:
-            self._release_sequencer(sequencer)
+            sends.sequencers.discard(sequencer)
+
+    def _idle_sequencer(self, where: TopicPartition, sends: _Sends) -> Sequencer | None:
+        taken = sends.sequencers
+        if fences := self._core.sender.fences.of_sends.get(where):
+            taken = taken.union(each.sequencer for each in fences)
+        for sequencer in self._sequencers:
+            if sequencer not in taken and not sequencer.exhausted:
+                return sequencer
+        return None
 
     async def _get_sequencer(self, deadline: float) -> None:
         self._sequencers.append(await self._run(new_sequencer(self._session, deadline)))

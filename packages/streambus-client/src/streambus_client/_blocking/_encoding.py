@@ -14,7 +14,7 @@ from streambus_client._arguments import (
     encode_str,
     topic_name,
 )
-from streambus_client._blocking._driver import Client
+from streambus_client._blocking._call_order import OrderingClient
 from streambus_client._producer.delays import DelayLimits, check_delay, validate_delay, with_delay
 from streambus_client._types import ReadableTopic
 
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from streambus_client._types import HeadersLike
 
 
-class EncodingClient(Client):
+class EncodingClient(OrderingClient):
     """Converts keys and values to bytes, and registers a topic's schemas on its first use."""
 
     _options: ProducerOptions
@@ -61,7 +61,8 @@ class EncodingClient(Client):
         headers = with_delay(headers, self._options.now_ms(), delay_ms)
         if delay_ms and not self._delay_limits.allows(self._session, name, delay_ms):
             fetch = partial(self._fetch_delay_limit, name)
-            check_delay(name, delay_ms, self._run_shared(("delay", name), fetch))
+            limits = self._in_order(name, partial(self._run_shared, ("delay", name), fetch))
+            check_delay(name, delay_ms, limits)
         return headers
 
     def _fetch_delay_limit(self, topic: str) -> dict[str, str]:
@@ -72,7 +73,7 @@ class EncodingClient(Client):
         encoder = self._encoders.get(topic.name)
         if encoder is None or encoder.topic is not topic:
             register = partial(self._register, topic)
-            encoder = self._run_shared(topic, register)
+            encoder = self._in_order(topic.name, partial(self._run_shared, topic, register))
         return encoder
 
     def _register(self, topic: Any) -> Encoder:

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 from streambus_client._arguments import check_function, validate_timeout
 from streambus_client._callbacks import run_callbacks
-from streambus_client._producer.outcome import Submitted, ranges_of
+from streambus_client._producer.outcome import Submitted, combined_error, ranges_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -97,6 +97,7 @@ class SendManyFuture:
         Raises:
             TimeoutError: some records are still pending; their delivery continues.
             ClientError: why the first failed batch was not acknowledged; others may have been.
+                Its ``maybe_written`` is False only if no record of the call was written.
         """
         error = self.exception(timeout)
         if error is not None:
@@ -112,11 +113,11 @@ class SendManyFuture:
         outcomes = [outcome for outcome, _, _, _ in self._parts]
         if not wait_for_all(outcomes, self._done, validate_timeout(timeout)):
             raise TimeoutError("not all records are acknowledged yet")
-        first: Exception | None = None
+        results = []
         for outcome, index, _, count in self._parts:
             outcome.observed = True
-            first = first or outcome.error_of(index, count)
-        return first
+            results.append(outcome.error_of(index, count))
+        return combined_error(results)
 
 
 def wait_for_all(pending: list[Outcome], completed: Signal, timeout_s: float | None) -> bool:

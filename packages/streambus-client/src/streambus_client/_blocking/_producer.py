@@ -214,8 +214,8 @@ class Producer(ProducerShell):
             TopicNotFoundError, PartitionNotFoundError, RecordTooLargeError: the topic or the
                 partition does not exist, or the record exceeds a size limit.
             ClientError: the record was not acknowledged before the delivery deadline, or the broker
-                refused it. After ``ConnectionLostError`` and ``RequestTimedOutError`` the record
-                may still have been written, but never twice by an idempotent producer.
+                refused it. If its ``maybe_written`` is set, the record may still be written. An
+                idempotent producer writes it at most once, and before later records of its key.
 
         Cost:
             One round trip, once topic and leader are known.

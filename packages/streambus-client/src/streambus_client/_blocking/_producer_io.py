@@ -17,7 +17,10 @@ from streambus_client._arguments import (
 from streambus_client._blocking._background import BackgroundSender
 from streambus_client._blocking._encoding import EncodingClient
 from streambus_client._blocking._futures import SendFuture, SendManyFuture
-from streambus_client._blocking._primitives import process_random
+from streambus_client._blocking._primitives import (
+    blocked_thread,
+    process_random,
+)
 from streambus_client._callbacks import run_callbacks
 from streambus_client._clock import monotonic
 from streambus_client._network.operations import (
@@ -28,14 +31,17 @@ from streambus_client._options import EXIT_S, end_of_millisecond, wall_clock_ms
 from streambus_client._producer.core import (
     BURST_AFTER,
     RECORD_BYTES_MAX,
+    AppendResult,
     ProducerCore,
     SingleRecord,
     resolve_partition_count,
+    send_idempotent,
     too_large,
     validate_columns,
     validate_record,
 )
 from streambus_client._producer.encoding import encode_record
+from streambus_client._producer.fences import Fence
 from streambus_client._producer.plain_sends import PlainSendGuard
 from streambus_client._tracing import Tracing
 from streambus_client._types import RecordMetadata, TopicPartition, merge_health
@@ -83,8 +89,8 @@ class SendingClient(EncodingClient):
         refresh_share = process_random(self._session.options.random).uniform(*_REFRESH_SHARES)
         self._core = ProducerCore(self._session, self._options, refresh_share)
         self._background = BackgroundSender(self._core, self._runner)
-        self._sequencers: list[Sequencer] = []  # idle sequencers
-        self._submitted = False  # whether `send` may have to queue behind submitted records
+        self._sequencers: list[Sequencer] = []  # those of `send`
+        self._submitted = False  # whether `send` may have to follow earlier records
         self._closing = False  # once set, records are rejected: the last flush would miss them
         self._transaction_client: SendingClient | None = None  # set by `new_transaction`
 
@@ -146,9 +152,39 @@ class SendingClient(EncodingClient):
             topic_id,
         )
 
-    def _release_sequencer(self, sequencer: Sequencer) -> None:
-        if not sequencer.exhausted:
-            self._sequencers.append(sequencer)
+    def _find_fence(self, where: TopicPartition, key: bytes | None) -> Fence | None:
+        fences = self._core.sender.fences
+        if where not in fences.of_sends:
+            return None
+        return fences.for_send(where, key, blocked_thread())
+
+    def _abandon_send(
+        self, where: TopicPartition, key: bytes | None, sequencer: Sequencer, error: BaseException
+    ) -> bool:
+        """Give up a failed send; return whether its sequencer now belongs to a fence."""
+        sequencer.bump_epoch(where)
+        if isinstance(error, ClientError) and not error.maybe_written:
+            return False
+        with self._lock:
+            self._submitted = True
+            self._core.sender.fences.add(where, Fence(sequencer, {key: blocked_thread()}))
+        return True
+
+    def _send_fenced(self, record: SingleRecord, key: bytes | None, fence: Fence) -> AppendResult:
+        """Send a record under the producer id of a fence that the caller has marked as busy."""
+        fences = self._core.sender.fences
+        try:
+            result = self._run(send_idempotent(self._session, record, fence.sequencer, None))
+            with self._lock:
+                fences.remove(record.where, fence)
+        except BaseException:
+            with self._lock:
+                fence.sequencer.bump_epoch(record.where)
+                fence.keys[key] = blocked_thread()
+                if fence.sequencer.exhausted:
+                    fences.remove(record.where, fence)
+            raise
+        return result
 
     # --- Many records -----------------------------------------------------------------------------
 
@@ -205,7 +241,7 @@ class SendingClient(EncodingClient):
                             )
                         break
                 if count:
-                    self._wait_for_space(size_bytes)
+                    self._in_order(topic, partial(self._wait_for_space, size_bytes))
                 else:
                     count = self._cached_partition_count(topic, partition)
                 check()
@@ -245,11 +281,13 @@ class SendingClient(EncodingClient):
                             self._submitted = True
                             batch, index = core.extend(part, timestamp_ms)
                             break
-                    self._wait_for_space(part.size_bytes)
+                    self._in_order(topic, partial(self._wait_for_space, part.size_bytes))
                 parts.append((batch.outcome, index, part.where, len(part.values)))
                 background.start()
-        except BaseException:
+        except BaseException as error:
             self._wake_after_interruption()
+            if parts and isinstance(error, ClientError):
+                error.maybe_written = True
             raise
         return SendManyFuture(parts, background.batch_completed)
 
@@ -291,7 +329,7 @@ class SendingClient(EncodingClient):
         count = cluster.partition_count(topic) or 0
         if (partition or 0) < count:
             return count
-        return self._fresh_partition_count(topic, partition)
+        return self._in_order(topic, partial(self._fresh_partition_count, topic, partition))
 
     def _partition_count(self, topic: str) -> int:
         check_topic(topic)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import _thread
 import contextlib
 import time
+from enum import Enum
 from typing import TYPE_CHECKING, Any
 
 from streambus_client._arguments import (
@@ -18,6 +19,7 @@ from streambus_client._blocking._producer_io import SendingClient
 from streambus_client._blocking._signal import is_lock_owned
 from streambus_client._clock import monotonic
 from streambus_client._network.metadata import STALE_METADATA_CODES
+from streambus_client._network.operations import WriteOutcome
 from streambus_client._producer.core import (
     RECORD_BYTES_MAX,
     AppendResult,
@@ -30,6 +32,7 @@ from streambus_client._producer.core import (
 )
 from streambus_client._producer.encoding import encode_record
 from streambus_client._producer.idempotence import SEQUENCE_CODES
+from streambus_client._producer.sender import COMMIT_POLL_MS
 from streambus_client._tracing import frame_context
 from streambus_client._types import RecordMetadata
 from streambus_client.errors import (
@@ -51,6 +54,14 @@ if TYPE_CHECKING:
     from streambus_protocol import ProducerStamp
 
 _new_tuple = tuple.__new__
+
+
+class _Failure(Enum):
+    """How an attempt on the fast path has ended."""
+
+    REFUSED = "the record was not written"
+    UNCERTAIN = "the record may be written"
+    TIMED_OUT = "the record may be written, and wait for replicas"
 
 
 class ProducerShell(SendingClient):
@@ -108,7 +119,11 @@ class ProducerShell(SendingClient):
             self._check_open()
             fast_path = fast_paths.find(topic, key, partition)
         try:
-            if self._options.idempotent:
+            if self._submitted and (
+                result := self._send_behind(fast_path, value, key, flat_headers, timestamp_ms)
+            ):
+                offset, append_time_ms = result
+            elif self._options.idempotent:
                 offset, append_time_ms = self._send_idempotent(
                     fast_path, value, key, flat_headers, timestamp_ms
                 )
@@ -128,6 +143,48 @@ class ProducerShell(SendingClient):
         )
         return sent
 
+    def _send_behind(
+        self,
+        fast_path: FastPath,
+        value: bytes | None,
+        key: bytes | None,
+        headers: FlatHeaders | None,
+        timestamp_ms: int,
+    ) -> AppendResult | None:
+        """Send a record behind its partition's submitted or abandoned ones; None without any."""
+        core, where, fences = self._core, fast_path.where, self._core.sender.fences
+        pairs: Any = headers and list(zip(headers[::2], headers[1::2], strict=True))
+        validate_record(where.topic, value, key, pairs)
+        self._check_open()
+        record = self._single_record(where, value, key, headers, timestamp_ms, fast_path.topic_id)
+        held = None
+        try:
+            with self._lock:
+                self._submitted = bool(
+                    not core.accumulator.empty or fences.of_sends or fences.of_batches
+                )
+                fence = self._find_fence(where, key)
+                if not core.must_queue(where, fence):
+                    if fence is None:
+                        return None
+                    held, fence.is_busy = fence, True
+            if held is not None:
+                result = self._send_fenced(record, key, held)
+                self._release_sequencer(held.sequencer)
+                return result
+        except BaseException:
+            if held is not None:
+                held.is_busy = False
+            raise
+        sent = self._submit(
+            where.topic, value, key, where.partition, pairs, timestamp_ms, has_trace_context=True
+        ).result()
+        return sent.offset, sent.timestamp_ms
+
+    def _release_sequencer(self, sequencer: Sequencer) -> None:
+        if not sequencer.exhausted:
+            self._sequencers.append(sequencer)
+
     def _send_idempotent(
         self,
         fast_path: FastPath,
@@ -144,9 +201,9 @@ class ProducerShell(SendingClient):
             sequencer = self._run(new_sequencer(self._session, deadline))
         try:
             result = self._send_fast_path(fast_path, value, key, headers, timestamp_ms, sequencer)
-        except BaseException:
-            sequencer.bump_epoch(fast_path.where)
-            self._release_sequencer(sequencer)
+        except BaseException as error:
+            if not self._abandon_send(fast_path.where, key, sequencer, error):
+                self._release_sequencer(sequencer)
             raise
         self._release_sequencer(sequencer)
         return result
@@ -163,7 +220,8 @@ class ProducerShell(SendingClient):
         """Send on the fast path; take the general path if that does not succeed at once."""
         codec = self._options.codec
         stamp: ProducerStamp | None = None
-        connection = None if self._submitted else self._fast_paths.connection(fast_path)
+        result: AppendResult | _Failure = _Failure.REFUSED
+        connection = self._fast_paths.connection(fast_path)
         if connection is not None:
             try:
                 if sequencer is not None:
@@ -189,15 +247,17 @@ class ProducerShell(SendingClient):
                     raise
                 # This was the first attempt, so the batch is not in the log.
                 sequencer.on_rejected(fast_path.where, error.code)
-                result = stamp = None
-            if result is not None:
+                stamp = None
+            if isinstance(result, tuple):
                 return result
-        return self._send_slow_path(fast_path, value, key, headers, timestamp_ms, sequencer, stamp)
+        return self._send_slow_path(
+            fast_path, value, key, headers, timestamp_ms, sequencer, stamp, result
+        )
 
     def _exchange(
         self, fast_path: FastPath, connection: BlockingConnection, frame: bytes, correlation_id: int
-    ) -> AppendResult | None:
-        """Send a batch on its fast path; None if it has to be retried on the general path.
+    ) -> AppendResult | _Failure:
+        """Send a batch on its fast path; a failure has to be retried on the general path.
 
         Raises:
             ClientError: the broker returned a non-retriable error, or the send failed and retries
@@ -218,33 +278,34 @@ class ProducerShell(SendingClient):
         except ClientError as error:
             if isinstance(error, ConnectionLostError | RequestTimedOutError):
                 pool.record_failure(fast_path.address, error)
-            self._handle_send_error(error, fast_path)
-            return None
+            return self._handle_send_error(error, fast_path)
         try:
             response = self._fast_paths.finish(fast_path, connection, correlation_id, data)
         except ClientError as error:
-            self._handle_send_error(error, fast_path)
-            return None
+            return self._handle_send_error(error, fast_path)
         if response.error is not None:
-            self._handle_send_error(response.error, fast_path)
-            return None
+            return self._handle_send_error(response.error, fast_path)
         code, detail = produce_error_code(response.message)
         if not code:
             time.sleep(response.message.throttle_ms / 1000)  # over the user's quota
             produced = response.message.partitions[0]
             return produced.base_offset, produced.append_time_ms
-        self._handle_send_error(error_for(code, str(fast_path.where), detail or ""), fast_path)
-        return None
+        return self._handle_send_error(
+            error_for(code, str(fast_path.where), detail or ""), fast_path
+        )
 
-    def _handle_send_error(self, error: ClientError, fast_path: FastPath) -> None:
+    def _handle_send_error(self, error: ClientError, fast_path: FastPath) -> _Failure:
         with self._lock:
             self._fast_paths.clear()
             if error.code in STALE_METADATA_CODES:
                 self._session.cluster.invalidate(fast_path.where.topic)
-                return  # the general path confirms the error
+                return _Failure.REFUSED  # the general path confirms the error
             self._session.cluster.mark_stale(fast_path.where.topic)
         if not error.retriable or self._options.retries_max == 0:
             raise error
+        if isinstance(error, RequestTimedOutError):
+            return _Failure.TIMED_OUT
+        return _Failure.UNCERTAIN if error.maybe_written else _Failure.REFUSED
 
     def _send_slow_path(
         self,
@@ -255,10 +316,9 @@ class ProducerShell(SendingClient):
         timestamp_ms: int,
         sequencer: Sequencer | None,
         stamp: ProducerStamp | None,
+        failure: _Failure,
     ) -> AppendResult:
-        """Send a record on the slow path, which handles retries and ordering.
-
-        If the partition has pending submitted records, this record is sent after them.
+        """Send a record on the slow path, which handles retries.
 
         A record that already has a sequence number is retried with the same number.
         """
@@ -268,24 +328,14 @@ class ProducerShell(SendingClient):
             size_bytes += header_bytes(headers) if headers else 0
             if size_bytes > RECORD_BYTES_MAX:
                 raise too_large(where.topic, size_bytes)
-        with self._lock:
-            has_queued = self._core.accumulator.has_batches(where)
-            self._submitted = not self._core.accumulator.empty
-        if has_queued and stamp is None:
-            pairs: Any = headers and list(zip(headers[::2], headers[1::2], strict=True))
-            future = self._submit(
-                where.topic,
-                value,
-                key,
-                where.partition,
-                pairs,
-                timestamp_ms,
-                has_trace_context=True,
-            )
-            sent = future.result()
-            return sent.offset, sent.timestamp_ms
-        self._check_open()
+        with WriteOutcome() as outcome:
+            outcome.maybe_written = failure is not _Failure.REFUSED
+            self._check_open()
         record = self._single_record(where, value, key, headers, timestamp_ms, fast_path.topic_id)
+        record = record._replace(maybe_written=outcome.maybe_written)
+        if failure is _Failure.TIMED_OUT and self._options.retries_freely:
+            # A partition that cannot commit must leave the few connections to other threads.
+            record = record._replace(timeout_ms=COMMIT_POLL_MS)
         if sequencer is None:
             operation = send_one(self._session, record)
         else:

@@ -223,7 +223,8 @@ class ConnectionCore:
                 problem = decode_message(ErrorResponse, frame.body, 0)
                 refused = error_for(problem.error, f"broker {self.address}", problem.detail or "")
                 if expected is None or self.broker is None:
-                    raise refused
+                    # An error of the whole connection may follow the execution of its requests.
+                    raise refused._with_outcome(maybe_written=self.broker is not None)
                 if self.has_logged_in and problem.error == ErrorCode.NOT_AUTHENTICATED:
                     # The request had no effect; a new connection reauthenticates.
                     raise ConnectionLostError(self.address, "the login session has expired")

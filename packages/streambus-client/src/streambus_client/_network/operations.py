@@ -596,6 +596,7 @@ def request_leader(
     repeatable: bool = False,
     on_failure: Callable[[], None] | None = None,
     is_bulk: bool = False,
+    maybe_written: bool = False,
 ) -> Operation[Any]:
     """Send a request to a partition's leader, following leader changes until the deadline.
 
@@ -610,6 +611,7 @@ def request_leader(
         repeatable: whether the request is idempotent: if so, the first attempts time out sooner.
         on_failure: called after each attempt that failed and may be repeated.
         is_bulk: whether a transfer that makes progress continues past the deadline.
+        maybe_written: whether an attempt before this call may have taken effect.
 
     Returns:
         The response, whose error code is 0.
@@ -621,6 +623,7 @@ def request_leader(
     """
     attempts = 0
     with WriteOutcome() as outcome, RetryDeadline(session, str(where), deadline) as retry:
+        outcome.maybe_written = maybe_written
         while True:
             address = yield from leader(session, where, deadline)
             left_s = max(deadline - session.clock(), 0.001)

@@ -246,7 +246,7 @@ class Accumulator:
                 waiting[-1].bytes_max = limit
 
     def replace(self, batch: PendingBatch, *parts: PendingBatch) -> None:
-        """Replace an in-flight batch with other batches, which can be sent immediately."""
+        """Replace a partition's oldest batch with other batches, which can be sent immediately."""
         queue = self._queues[batch.where]
         assert queue[0] is batch
         queue[:1] = parts
@@ -279,6 +279,12 @@ class Accumulator:
         for queue in self._queues.values():
             if not queue[-1].closed:
                 self._close(queue[-1])
+
+    def seal(self, batch: PendingBatch) -> None:
+        """Close a batch, so that its columns hold all the records that it will ever have."""
+        if not batch.closed:
+            self._close(batch)
+        self._merge_burst(batch)
 
     def drain(self) -> list[PendingBatch]:
         """Remove and return every incomplete batch, those in flight too (a hard close)."""

@@ -14,6 +14,7 @@ if TYPE_CHECKING:
 
     from streambus_client._arguments import FlatHeaders
     from streambus_client._producer.burst import Burst
+    from streambus_client._producer.fences import Fence
     from streambus_client._types import TopicPartition
     from streambus_protocol import ProducerStamp
 
@@ -47,6 +48,8 @@ class PendingBatch:
         flags: the batch header flags, which mark a transactional batch.
         topic_id: the topic's id when the sequence number was assigned.
         maybe_written: whether an attempt may have been written without a response.
+        fence: the fence whose producer id the batch carries, if not the background sender's.
+        has_sends: whether a ``send`` waits for one of the records.
     """
 
     __slots__ = (
@@ -60,7 +63,9 @@ class PendingBatch:
         "deadline",
         "due_at",
         "encoded",
+        "fence",
         "flags",
+        "has_sends",
         "headers",
         "in_flight",
         "keys",
@@ -107,7 +112,8 @@ class PendingBatch:
         self.stamp: ProducerStamp | None = None
         self.flags = 0
         self.topic_id = b""
-        self.maybe_written = False
+        self.maybe_written = self.has_sends = False
+        self.fence: Fence | None = None
         self.last_error: Exception | None = None
         self.outcome = Outcome()
         LAST_SUBMITTED.set(weakref.ref(self.outcome))
@@ -277,6 +283,7 @@ class PendingBatch:
                 part.pin(new_index, 1)
         part.count = len(indexes)
         part.attempts, part.last_error = self.attempts, self.last_error
+        part.maybe_written, part.has_sends = self.maybe_written, self.has_sends
         part.closed = True
         part.outcome = outcome
         return part

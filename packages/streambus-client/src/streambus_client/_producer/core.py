@@ -22,6 +22,7 @@ from streambus_client._network.operations import (
     Pause,
     RetryDeadline,
     Session,
+    WriteOutcome,
     confirm_missing,
     partition_count,
     refresh_metadata,
@@ -42,6 +43,7 @@ from streambus_client._producer.idempotence import (
     Sequencer,
     classify,
 )
+from streambus_client._producer.outcome import combined_error
 from streambus_client._producer.partitioners import make_partitioner, supports_fast_path
 from streambus_client._producer.sender import Sender
 from streambus_client._types import HeadersLike, TopicPartition
@@ -71,6 +73,7 @@ if TYPE_CHECKING:
     from contextlib import AbstractContextManager
 
     from streambus_client._arguments import FlatHeaders
+    from streambus_client._producer.fences import Fence
     from streambus_client._producer.outcome import Submitted
 
 BURST_AFTER = 24
@@ -268,6 +271,14 @@ class ProducerCore:
             self.sender.schedule(where)
         return batch, index
 
+    def must_queue(self, where: TopicPartition, fence: Fence | None) -> bool:
+        """Whether a ``send`` could overtake earlier records unless it joins a batch."""
+        return (
+            self.accumulator.has_batches(where)
+            or where in self.sender.fences.of_batches
+            or (fence is not None and fence.is_busy)
+        )
+
     def open_burst(
         self,
         batch: PendingBatch,
@@ -386,7 +397,8 @@ class ProducerCore:
         self._unobserved.clear()
         for batch in failed:
             batch.outcome.observed = True
-        return sum(batch.count for batch in failed), failed[0].outcome.error if failed else None
+        error = combined_error([batch.outcome.error for batch in failed])
+        return sum(batch.count for batch in failed), error
 
     def raise_unobserved(self) -> None:
         """Raise, once, the first failure that was not retrieved from any future."""
@@ -398,7 +410,8 @@ class ProducerCore:
         """Fail all incomplete batches, for a hard close. Returns callbacks."""
         callbacks: list[Callable[[], None]] = []
         for batch in self.accumulator.drain():
-            callbacks += batch.outcome.fail(error)
+            was_sent = batch.in_flight or batch.maybe_written
+            callbacks += batch.outcome.fail(error._with_outcome(maybe_written=was_sent))
         self.sender.clear_in_flight()
         return callbacks
 
@@ -421,14 +434,16 @@ class ProducerCore:
                 batch.outcome.fail(
                     OtherProcessError(
                         "the record was submitted before the fork: the parent process sends it"
-                    )
+                    )._with_outcome(maybe_written=True)
                 )
 
     def _note_failure(self, batch: PendingBatch) -> None:
         if len(self._unobserved) >= _UNOBSERVED_MAX:
             self._unobserved = [each for each in self._unobserved if not each.outcome.observed]
-        if not batch.outcome.observed and len(self._unobserved) < _UNOBSERVED_MAX:
-            self._unobserved.append(batch)
+        has_room = len(self._unobserved) < _UNOBSERVED_MAX
+        if not batch.outcome.observed and (has_room or batch.maybe_written):
+            # One more is kept beyond the limit, so that ``flush`` reports an unknown outcome.
+            self._unobserved[_UNOBSERVED_MAX:] = [batch]
 
 
 def resolve_partition_count(
@@ -520,6 +535,7 @@ class SingleRecord(NamedTuple):
         deadline: when to give up, in seconds of the session's clock.
         retries_max: attempts after the first; None means unlimited.
         topic_id: the topic's id as known when the record was first sent.
+        maybe_written: whether an earlier attempt, on the fast path, may have been written.
     """
 
     where: TopicPartition
@@ -529,6 +545,7 @@ class SingleRecord(NamedTuple):
     deadline: float
     retries_max: int | None
     topic_id: bytes
+    maybe_written: bool = False
 
 
 AppendResult = tuple[int, int]
@@ -537,7 +554,7 @@ AppendResult = tuple[int, int]
 
 def send_one(session: Session, record: SingleRecord) -> Operation[AppendResult]:
     """Send a record to its leader, retrying until the deadline."""
-    return (yield from _send_batch(session, record, NO_PRODUCER, None))
+    return (yield from _send_batch(session, record, NO_PRODUCER))
 
 
 def send_idempotent(
@@ -549,19 +566,13 @@ def send_idempotent(
         session: the client's session.
         record: the record to send.
         sequencer: assigns sequence numbers, and must not be shared with a concurrent send. A caller
-            that abandons the record must call the sequencer's ``restart``.
-        stamp: the producer id, epoch and sequence number of an earlier attempt with an unknown
-            outcome; None for a first attempt.
+            that abandons the record must call the sequencer's ``bump_epoch``.
+        stamp: the producer id, epoch and sequence number of an earlier attempt;
+            None for a first attempt.
 
     Returns:
         The offset is -1 if the record was written but the brokers do not remember where.
     """
-    uncertain = stamp is not None
-
-    def attempt_failed() -> None:
-        nonlocal uncertain
-        uncertain = True
-
     with RetryDeadline(session, str(record.where), record.deadline) as retry:
         while True:
             if stamp is None:
@@ -569,10 +580,11 @@ def send_idempotent(
                     sequencer = yield from new_sequencer(session, record.deadline)
                 stamp = sequencer.assign_sequence(record.where, 1)
             try:
-                return (yield from _send_batch(session, record, stamp, attempt_failed))
+                return (yield from _send_batch(session, record, stamp))
             except BrokerError as error:
                 if error.code not in SEQUENCE_CODES:
                     raise
+                uncertain = error.maybe_written
                 if session.cluster.topic_id(record.where.topic) != record.topic_id:
                     uncertain = False  # any earlier write went to a topic that is now deleted
                 verdict = classify(error.code, uncertain=uncertain)
@@ -581,15 +593,12 @@ def send_idempotent(
                 if verdict is SequenceOutcome.UNKNOWN:
                     raise
                 sequencer.on_rejected(record.where, error.code)
-                stamp, uncertain = None, False
+                stamp, record = None, record._replace(maybe_written=False)
                 yield retry.pause(error)
 
 
 def _send_batch(
-    session: Session,
-    record: SingleRecord,
-    stamp: ProducerStamp,
-    on_failure: Callable[[], None] | None,
+    session: Session, record: SingleRecord, stamp: ProducerStamp
 ) -> Operation[AppendResult]:
     where, acks = record.where, record.acks
     batch = ProducePartition(where.topic, where.partition, record.encode(stamp))
@@ -602,7 +611,7 @@ def _send_batch(
         retries_max=record.retries_max,
         answered=acks != 0,
         repeatable=stamp is not NO_PRODUCER,
-        on_failure=on_failure,
+        maybe_written=record.maybe_written,
     )
     if response is None:
         return -1, -1
@@ -621,7 +630,7 @@ def new_sequencer(
             non-retriable error.
     """
     request = InitProducerIdRequest(NO_PRODUCER.producer_id, NO_PRODUCER.producer_epoch)
-    with RetryDeadline(session, "a producer id", deadline) as retry:
+    with WriteOutcome(), RetryDeadline(session, "a producer id", deadline) as retry:
         while True:
             response, _ = yield from request_any(session, request, deadline, attempt_s_min)
             if not response.error:

@@ -8,9 +8,10 @@ from itertools import accumulate
 from typing import TYPE_CHECKING, Any, NamedTuple, Self
 
 from streambus_client._types import RecordMetadata, RecordRange
+from streambus_client.errors import ClientError
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator
+    from collections.abc import Callable, Iterable, Iterator, Sequence
 
     from streambus_client._types import TopicPartition
 
@@ -161,8 +162,7 @@ class Outcome:
         """The error of the first failed record in a run, once the batch has completed."""
         if self.error is None:
             return None
-        errors = (part.error for part, _, _ in self.spans(index, count) if part.error is not None)
-        return next(errors, None)
+        return combined_error([part.error for part, _, _ in self.spans(index, count)])
 
     def _partition(self, submitted: int) -> int:
         return submitted if self.partition is None else self.partition
@@ -181,9 +181,18 @@ class Outcome:
         callbacks, self._callbacks = self._callbacks or [], None
         for parent in self._parents:
             if all(part.outcome.done for part in parent._parts):
-                errors = (part.outcome.error for part in parent._parts)
-                callbacks += parent._complete(-1, next(filter(None, errors), None))
+                errors = [part.outcome.error for part in parent._parts if part.outcome.error]
+                callbacks += parent._complete(-1, combined_error(errors))
         return callbacks
+
+
+def combined_error(results: Sequence[Exception | None]) -> Exception | None:
+    """The first error among results, where None is a success; ``maybe_written`` covers them all."""
+    first = next(filter(None, results), None)
+    if isinstance(first, ClientError):
+        written = (each is None or getattr(each, "maybe_written", False) for each in results)
+        return first._with_outcome(maybe_written=any(written))
+    return first
 
 
 def ranges_of(runs: Iterable[tuple[Outcome, int, TopicPartition, int]]) -> list[RecordRange]:

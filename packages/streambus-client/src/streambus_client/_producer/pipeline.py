@@ -83,7 +83,8 @@ class Pipeline:
         core, call = self._core, self.calls[-1]
         address = core.session.cluster.brokers.get(self.node_id)
         if address is None:
-            raise ConnectionLostError(f"broker {self.node_id}", "the broker left the cluster")
+            gone = ConnectionLostError(f"broker {self.node_id}", "the broker left the cluster")
+            raise gone._with_outcome(maybe_written=False)
         timeout_s = min(core.session.options.request_timeout_s, call.deadline - now)
         if core.options.retries_max != 0:
             timeout_s = min(timeout_s, connect_timeout_s(call.failures))
@@ -165,4 +166,4 @@ def as_client_error(error: Exception) -> ClientError:
     """The error for the batches of a failed request; a bug fails only those batches."""
     if isinstance(error, ClientError):
         return error
-    return ClientError(f"the background sender failed: {error!r}")
+    return ClientError(f"the background sender failed: {error!r}")._with_outcome(maybe_written=True)

@@ -18,13 +18,17 @@ Rules:
        successors are ignored. They are resent one at a time, with the same sequence numbers.
     7. Successors get new sequence numbers only if the oldest batch is not in the log. If it fails
        with an unknown outcome, those already sent fail with it: a copy may still be on its way.
+    8. A batch never overtakes a ``send`` that is in progress or was abandoned: see ``fences``.
+    9. A response waits for the request's slowest partition, and later results wait for it (rule 3).
+       So a producer that may retry freely limits that wait, and then resends the uncommitted
+       batches in separate requests, which the broker holds only briefly.
 """
 
 from __future__ import annotations
 
 import math
 from collections import defaultdict
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass
 from operator import attrgetter
 from typing import TYPE_CHECKING
@@ -33,6 +37,7 @@ from streambus_client._backoff import Backoff, wait_before_retry_s
 from streambus_client._network.metadata import STALE_METADATA_CODES
 from streambus_client._network.operations import NO_RESPONSE
 from streambus_client._options import REQUEST_OVERHEAD_BYTES, ProducerOptions
+from streambus_client._producer.fences import Fences
 from streambus_client._producer.idempotence import (
     BATCHES_IN_FLIGHT_MAX,
     SEQUENCE_CODES,
@@ -53,6 +58,7 @@ from streambus_client.errors import (
 from streambus_protocol import (
     FRAME_BYTES_MAX,
     ErrorCode,
+    ProducedPartition,
     ProducePartition,
     ProduceRequest,
     ProduceResponse,
@@ -78,17 +84,16 @@ _DEADLINE_SHARE_MAX = 0.1
 """The fraction of the delivery timeout by which a batch may expire early under rule 7."""
 _CONTENT_CODES = frozenset(
     {
-        ErrorCode.FRAME_TOO_LARGE,
-        ErrorCode.MESSAGE_TOO_LARGE,
         ErrorCode.INVALID_DELAY,
         ErrorCode.MISSING_KEY,
         ErrorCode.UNKNOWN_SCHEMA,
         ErrorCode.INVALID_TIMESTAMP,
     }
 )
-"""Refusals of a batch's content, which its earlier attempts must have met too."""
-_FAULT_CODES = frozenset({ErrorCode.INTERNAL, ErrorCode.STORAGE_FAILED})
-"""Failures of the broker, which may have written the batch first."""
+"""Refusals of a batch's content, which brokers check only after they have ruled out a duplicate."""
+_SIZE_CODES = frozenset({ErrorCode.FRAME_TOO_LARGE, ErrorCode.MESSAGE_TOO_LARGE})
+_COMMIT_WAIT_MS, COMMIT_POLL_MS = 1000, 100
+"""The first and the later waits for a partition's replicas (rule 9)."""
 _PER_PARTITION_BYTES = 300
 """The most that one partition's name and framing add to a request."""
 
@@ -109,6 +114,7 @@ class ProduceCall:
         call_id: the broker, and a serial number.
         sent_at: when the request was sent, in seconds.
         delivered_bytes: the window's count of delivered bytes at that time.
+        timeout_ms_max: a limit on the broker's wait for replicas (rule 9).
         has_ended: whether the result is known.
         result: the response or the error; None with ``acks=0``.
     """
@@ -123,6 +129,7 @@ class ProduceCall:
     call_id: tuple[int, int] = (-1, 0)
     sent_at: float = 0.0
     delivered_bytes: int = 0
+    timeout_ms_max: int = 2**32
     has_ended: bool = False
     result: CallResult = None
 
@@ -141,6 +148,7 @@ class ProduceCall:
             _new_tuple(ProducePartition, (batch.topic, batch.partition, batch.encoded))
             for batch in self.batches
         ]
+        timeout_ms = min(timeout_ms, self.timeout_ms_max)
         return _new_tuple(ProduceRequest, (acks, timeout_ms, tuple(partitions)))
 
 
@@ -158,8 +166,20 @@ def _is_absent(batch: PendingBatch, error: ClientError) -> bool:
     """Whether an error proves that no attempt has written the batch."""
     if error.code in _CONTENT_CODES:
         return True
-    is_refusal = isinstance(error, BrokerError) and error.code not in _FAULT_CODES
+    if error.code in _SIZE_CODES:
+        return not batch.maybe_written
+    is_refusal = isinstance(error, BrokerError)
     return is_refusal and not (error.retriable or batch.maybe_written or batch.last_error)
+
+
+def _is_uncommitted(batch: PendingBatch) -> bool:
+    error = batch.last_error
+    code = ErrorCode.NOT_ENOUGH_REPLICAS_AFTER_APPEND
+    return isinstance(error, ClientError) and error.code == code
+
+
+def _error_for_batch(batch: PendingBatch, error: ClientError) -> ClientError:
+    return error._with_outcome(maybe_written=batch.maybe_written)
 
 
 class Sender:
@@ -177,6 +197,8 @@ class Sender:
         wakeups: schedules the wakeups of the I/O layer's background loops.
         windows: the send window of each broker.
         throttled_until: when the pause ends that a broker has asked for (quotas), in seconds.
+        fences: the abandoned records that may still be written.
+        sending: the partitions in which an async ``send`` is making its own request.
     """
 
     def __init__(
@@ -197,6 +219,10 @@ class Sender:
         self.throttled_until: dict[int, float] = {}
         self._backoffs: dict[TopicPartition, Backoff] = {}
         self.sequencer: Sequencer | None = None
+        self.fences = Fences()
+        self.sending: Collection[TopicPartition] = ()
+        self._used: set[TopicPartition] = set()  # the first two partitions
+        self._polled: set[int] = set()  # brokers whose last request had uncommitted batches
         self.wakeups = Wakeups()
         self._cluster = session.cluster
         self._cluster.on_change.append(self.wakeups.wake_all)
@@ -291,7 +317,37 @@ class Sender:
             batches = self._due(self._accumulator.next_batches(), node_id, now)
         else:
             batches = self._due_behind(calls, now) if calls[-1] is behind else []
+        if self.sending or self.fences.of_sends:
+            batches = [ready for each in batches if (ready := self._behind_sends(each))]
+        if self._backoffs:
+            batches = self._separate_uncommitted(batches, node_id)
         return self._new_call(node_id, batches, now) if batches else None
+
+    def _behind_sends(self, batch: PendingBatch) -> PendingBatch | None:
+        """The batch, or its first part that needs only one producer id; None if it must wait."""
+        where, accumulator = batch.where, self._accumulator
+        if where in self.sending:
+            return None
+        while batch.stamp is None and where in self.fences.of_sends:
+            accumulator.seal(batch)
+            fence, covers_batch = self.fences.for_batch(batch)
+            if fence and (fence.is_busy or accumulator.first(where) is not batch):
+                return None
+            if covers_batch:
+                break
+            accumulator.replace(batch, *batch.split())
+            batch = accumulator.first(where)
+        return batch
+
+    def _separate_uncommitted(self, due: list[PendingBatch], node_id: int) -> list[PendingBatch]:
+        """Choose the uncommitted batches or the others, in turns (rule 9)."""
+        others = [each for each in due if not _is_uncommitted(each)]
+        if len(others) == len(due) or (others and node_id in self._polled):
+            if others:
+                self._polled.discard(node_id)
+            return others
+        self._polled.add(node_id)
+        return list(filter(_is_uncommitted, due))
 
     def _due(self, batches: list[PendingBatch], node_id: int, now: float) -> list[PendingBatch]:
         leader = self._cluster.leader
@@ -353,6 +409,12 @@ class Sender:
             room -= batch.size_bytes + _PER_PARTITION_BYTES
             if room < size_bytes_max:
                 break
+        if len(self._used) < 2:
+            self._used.update(each.where for each in batches[:2])
+        is_shared = len(self._used) > 1
+        if (is_shared or call.failures) and self._options.retries_freely:
+            is_poll = is_shared and call.failures and _is_uncommitted(batches[0])
+            call.timeout_ms_max = COMMIT_POLL_MS if is_poll else _COMMIT_WAIT_MS
         self._in_flight.setdefault(node_id, []).append(call)
         return call
 
@@ -428,34 +490,47 @@ class Sender:
             if not result.error:
                 if self._backoffs and self._backoffs.pop(batch.where, None) is not None:
                     self._session.waits.finish(str(batch.where))
+                if batch.fence is not None:
+                    self.fences.remove(batch.where, batch.fence)
+                elif self.fences.of_batches:
+                    self.fences.of_batches.discard(batch.where)
                 callbacks += self._accumulator.acknowledge(
                     batch, result.base_offset, result.append_time_ms
                 )
                 continue
-            self.wakeups.wake_all()
-            self._accumulator.recall_successors(batch)
-            error = error_for(
-                result.error, f"{batch.topic}[{batch.partition}]", result.detail or ""
-            )
-            if result.error in STALE_METADATA_CODES:
-                self._cluster.invalidate(batch.topic)  # a metadata refresh confirms the error
-                callbacks += self._retry(batch, error, now)
-            elif result.error == ErrorCode.MESSAGE_TOO_LARGE and batch.count > 1:
+            callbacks += self._on_refusal(batch, result, now)
+        return callbacks
+
+    def _on_refusal(self, batch: PendingBatch, result: ProducedPartition, now: float) -> Callbacks:
+        self.wakeups.wake_all()
+        self._accumulator.recall_successors(batch)
+        code = result.error
+        error = error_for(code, f"{batch.topic}[{batch.partition}]", result.detail or "")
+        if code in STALE_METADATA_CODES:
+            self._cluster.invalidate(batch.topic)  # a metadata refresh confirms the error
+            return self._retry(batch, error, now)
+        if code in SEQUENCE_CODES and batch.stamp is not None:
+            return self._on_sequence_error(batch, code, error, now)
+        if code == ErrorCode.MESSAGE_TOO_LARGE:
+            if batch.stamp is not None and result.log_start_offset >= 0:
+                batch.maybe_written = False  # the leader has ruled out a duplicate
+            # Renumbered halves of a batch that is in the log would be written twice.
+            if batch.count > 1 and not (batch.stamp and batch.maybe_written):
                 self._reset_sequences(batch)
                 self._accumulator.split_and_reenqueue(batch)
-            elif result.error == ErrorCode.INVALID_DELAY and batch.count > 1:
-                self._reset_sequences(batch)
-                self._accumulator.replace(batch, *batch.split())  # only the bad records fail
-            elif result.error == ErrorCode.MISSING_KEY and batch.is_partly_keyed:
-                self._reset_sequences(batch)
-                keyed, keyless = batch.split_keyless()
-                self._accumulator.replace(batch, keyed)
-                callbacks += keyless.fail(error)
-            elif result.error in SEQUENCE_CODES and batch.stamp is not None:
-                callbacks += self._on_sequence_error(batch, result.error, error, now)
-            else:
-                callbacks += self._retry_or_fail([batch], error, now)
-        return callbacks
+                return []
+        elif code == ErrorCode.MISSING_KEY and batch.is_partly_keyed:
+            self._reset_sequences(batch)
+            keyed, keyless = batch.split_keyless()
+            self._accumulator.replace(batch, keyed)
+            return keyless.fail(_error_for_batch(batch, error))
+        elif batch.count > 1 and (
+            code == ErrorCode.INVALID_DELAY or (batch.has_sends and code in _CONTENT_CODES)
+        ):
+            self._reset_sequences(batch)
+            self._accumulator.replace(batch, *batch.split())  # only the bad records fail
+            return []
+        return self._retry_or_fail([batch], error, now)
 
     def on_failure(self, call: ProduceCall, error: ClientError, now: float) -> Callbacks:
         """Handle a request that got no response, or was rejected as a whole."""
@@ -470,8 +545,6 @@ class Sender:
             self._accumulator.recall_successors(batch)
         if error.code == ErrorCode.FRAME_TOO_LARGE and self._shrink(call, batches, error, now):
             return []
-        for batch in batches:  # an error of the whole connection may follow the append
-            batch.maybe_written = True
         return self._retry_or_fail(batches, error, now)
 
     def _shrink(
@@ -562,7 +635,8 @@ class Sender:
         overdue = self._accumulator.pop_expired(now)
         callbacks: Callbacks = []
         for batch in overdue:
-            callbacks += batch.outcome.fail(self._timeout_error(batch))
+            self._record_abandoned(batch)
+            callbacks += batch.outcome.fail(_error_for_batch(batch, self._timeout_error(batch)))
         for batch in overdue:
             callbacks += self._fail_successors(batch, self._timeout_error(batch))
             self._reset_sequences(batch)
@@ -578,10 +652,10 @@ class Sender:
         for batch in batches:
             if batch.outcome.done:  # abandoned by a hard close
                 continue
+            batch.maybe_written |= sent and error.maybe_written
             if not error.retriable:
                 callbacks += self._fail_batch(batch, error)
                 continue
-            batch.maybe_written |= sent
             self._cluster.mark_stale(batch.topic)
             callbacks += self._retry(batch, error, now)
         return callbacks
@@ -610,7 +684,10 @@ class Sender:
     def _assign_sequence(self, batch: PendingBatch) -> None:
         if batch.stamp is None and self.sequencer is not None:
             batch.topic_id = self._cluster.topic_id(batch.topic)
-            batch.stamp = self.sequencer.assign_sequence(batch.where, batch.count)
+            if self.fences.of_sends:
+                batch.fence, _ = self.fences.for_batch(batch)
+            sequencer = batch.fence.sequencer if batch.fence else self.sequencer
+            batch.stamp = sequencer.assign_sequence(batch.where, batch.count)
             batch.flags = self.sequencer.flags
 
     def _on_sequence_error(
@@ -632,11 +709,16 @@ class Sender:
 
     def _fail_batch(self, batch: PendingBatch, error: ClientError) -> Callbacks:
         self._session.waits.finish(f"{batch.topic}[{batch.partition}]")
-        callbacks = self._accumulator.fail(batch, error)
+        self._record_abandoned(batch)
+        callbacks = self._accumulator.fail(batch, _error_for_batch(batch, error))
         if not _is_absent(batch, error):
             callbacks += self._fail_successors(batch, error)
         self._reset_sequences(batch)
         return callbacks
+
+    def _record_abandoned(self, batch: PendingBatch) -> None:
+        if batch.maybe_written and batch.stamp is not None and batch.fence is None:
+            self.fences.of_batches.add(batch.where)
 
     def _fail_successors(self, batch: PendingBatch, error: ClientError) -> Callbacks:
         """Fail the batches that were sent behind a removed one with an unknown outcome (rule 7)."""
@@ -644,7 +726,7 @@ class Sender:
         for later in list(self._accumulator.batches_for(batch.where)):
             if not later.maybe_written:
                 break
-            callbacks += self._accumulator.fail(later, error)
+            callbacks += self._accumulator.fail(later, _error_for_batch(later, error))
         return callbacks
 
     def _reset_sequences(self, batch: PendingBatch, code: int = ErrorCode.NONE) -> None:
@@ -654,12 +736,16 @@ class Sender:
         where = batch.where
         if self.sequencer.flags:
             self.sequencer.rewind(where, batch.stamp)
+        elif batch.fence is not None:
+            batch.fence.sequencer.on_rejected(where, code)
+            if batch.fence.sequencer.exhausted:
+                self.fences.remove(where, batch.fence)
         elif batch.stamp.producer_id == self.sequencer.producer_id:
             self.sequencer.on_rejected(where, code)
         else:  # the error does not apply to the newer producer id
             self.sequencer.bump_epoch(where)
         for each in (batch, *self._accumulator.batches_for(where)):
-            each.stamp = each.encoded = None
+            each.stamp = each.encoded = each.fence = None
             each.maybe_written = False
 
     def _timeout_error(self, batch: PendingBatch) -> DeliveryTimedOutError:

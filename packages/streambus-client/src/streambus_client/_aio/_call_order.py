@@ -1,0 +1,100 @@
+"""Lets the concurrent calls for a topic hand over their records in the order in which they began.
+
+A call runs without a pause until it waits, for metadata, a schema or buffer space. Only such a call
+joins its topic's queue, as do all calls that find a queue. So the usual call costs nothing.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import OrderedDict
+from typing import TYPE_CHECKING, TypeVar
+
+import anyio
+
+from streambus_client._aio._driver import AsyncClient
+from streambus_client._aio._signal import Signal
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
+
+T = TypeVar("T")
+
+
+class AsyncOrderingClient(AsyncClient):
+    """Keeps the queues of a producer's topics."""
+
+    def _init_process_state(self) -> None:
+        super()._init_process_state()
+        self._call_queues: dict[str, _CallQueue] = {}
+
+    async def _in_order(self, topic: str, step: Callable[[], Awaitable[T]]) -> T:
+        """Run a step that may wait, without letting later calls overtake the current one."""
+        self._check_open()
+        queue = self._call_queues.setdefault(topic, _CallQueue())
+        try:
+            return await queue.run(step)
+        finally:
+            if not queue.waiting:
+                self._call_queues.pop(topic, None)
+
+    def _must_wait(self, topic: str) -> bool:
+        """Whether earlier calls come first, so that the current one needs `_in_order`."""
+        queue = self._call_queues.get(topic)
+        return queue is not None and not queue.has_turn()
+
+    def _end_call(self, topic: str) -> None:
+        """Record that the current call has handed over its records."""
+        if (queue := self._call_queues.get(topic)) is not None:
+            queue.is_mid_call = False
+
+
+class _CallQueue:
+    """The waiting calls of one topic.
+
+    The task that has left the queue last has the *turn* until another call joins or leaves. Its
+    next calls need not queue: otherwise, tasks that submit in loops would switch for every record.
+
+    Attributes:
+        waiting: a signal for each call, oldest first.
+        is_mid_call: whether the call that got the turn has yet to hand over its records.
+    """
+
+    def __init__(self) -> None:
+        self.waiting: OrderedDict[Signal, None] = OrderedDict()
+        self.is_mid_call = False
+        self._turn: object = None
+
+    def has_turn(self) -> bool:
+        """Whether the current task may hand over records now."""
+        return self._turn is _current_task()
+
+    async def run(self, step: Callable[[], Awaitable[T]]) -> T:
+        """Run a step, at the same time as those of other calls, and then wait for the turn."""
+        ticket, waiting = Signal(), self.waiting
+        try:
+            waiting[ticket] = None
+            if self.is_mid_call and self.has_turn():
+                waiting.move_to_end(ticket, last=False)
+            self._turn = None
+            result = await step()
+            await ticket.wait_for(lambda: next(iter(waiting)) is ticket, None)
+            self._turn, self.is_mid_call = _current_task(), True
+            self._leave(ticket)
+        except BaseException:  # also if a signal handler has interrupted `_leave`
+            self._leave(ticket)
+            raise
+        return result
+
+    def _leave(self, ticket: Signal) -> None:
+        self.waiting.pop(ticket, None)
+        if self.waiting:
+            next(iter(self.waiting)).notify()
+
+
+def _current_task() -> object:
+    try:
+        task = asyncio.current_task()  # several times as fast as anyio
+    except RuntimeError:
+        task = None
+    return task or anyio.get_current_task().coro

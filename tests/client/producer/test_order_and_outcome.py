@@ -1,0 +1,176 @@
+"""A key's records keep the order of the calls, and an error says whether they may be written."""
+
+import asyncio
+from contextlib import suppress
+
+import pytest
+
+from streambus_broker.testing import SimulatedCluster
+from streambus_client import AsyncAdmin, AsyncProducer, Topic
+from streambus_client.errors import ClientError, RecordTooLargeError
+from streambus_protocol import ApiKey, BatchFlags, decode_columns, iterate_batches
+from tests.remote.reading import leader
+from tests.remote.support import until
+from tests.support.late import carries
+
+CALLS = ["send", "submit", "submit_many"]
+SMALL = {"buffer_bytes_max": 1024, "batch_bytes_max": 1024}
+
+
+class Site:
+    def __init__(self, cluster, admin, producer):
+        self.cluster, self.admin, self.producer = cluster, admin, producer
+
+    async def write(self, call, value, key=b"k", topic="t"):
+        if call == "submit_many":
+            await (await self.producer.submit_many(topic, [value], [key]))
+        elif call == "submit":
+            await (await self.producer.submit(topic, value, key=key))
+        else:
+            await self.producer.send(topic, value, key=key)
+
+    def delay(self, *, response=False):
+        side = {"source" if response else "target": self.cluster.machines[1].name}
+        return self.cluster.simulation.network.delay_next(carries(ApiKey.PRODUCE, **side))
+
+    def values(self, topic="t"):
+        node = leader(self.cluster, topic).node
+        batches = iterate_batches(node.store.read(node.logs[topic, 0], 0, 2**24))
+        records = (each for header, each in batches if not header.flags & BatchFlags.CONTROL)
+        return [value for each in records for value in decode_columns(each).values]
+
+
+def play(brokers=1, **options):
+    def run(story):
+        cluster = SimulatedCluster(brokers=brokers)
+
+        @cluster.run
+        async def _():
+            async with (
+                AsyncAdmin(cluster.address, random=cluster.random) as admin,
+                AsyncProducer(cluster.address, random=cluster.random, **options) as producer,
+            ):
+                await admin.create_topic("t", partitions=1, replication_factor=1)
+                await story(Site(cluster, admin, producer))
+
+    return run
+
+
+@pytest.mark.parametrize("calls", [["send"], ["submit"], CALLS], ids="+".join)
+@pytest.mark.parametrize("options", [{}, {"acks": 1}, SMALL], ids=str)
+def test_gathered_calls_keep_their_order(calls, options):
+    @play(**options)
+    async def _(site):
+        values = [b"%d" % n + b" " * (n % 7 * 40) for n in range(150)]
+        topics = [Topic("t", value=bytes, key=bytes), "t"]
+        for _ in range(2):  # without and with cached metadata
+            await asyncio.gather(
+                *(
+                    site.write(calls[n % len(calls)], value, topic=topics[n % 2])
+                    for n, value in enumerate(values)
+                )
+            )
+        assert site.values() == values * 2
+
+
+def test_gathered_sends_of_a_transaction_keep_their_order():
+    @play(**SMALL)
+    async def _(site):
+        values = [b"%d" % n + b" " * (n % 7 * 40) for n in range(100)]
+        async with site.producer.transaction() as tx:
+            await asyncio.gather(*(tx.send("t", value, key="k") for value in values))
+        assert site.values() == values
+
+
+def test_gathered_send_neither_lingers_nor_fails_with_its_neighbour():
+    @play(linger_ms=60_000)
+    async def _(site):
+        await site.admin.alter_topic("t", config={"timestamp_before_ms_max": 60_000})
+        now_ms = leader(site.cluster, "t").node.clock_ms()
+        times = [now_ms, now_ms, 5, now_ms]
+        sends = [site.producer.send("t", b"", key=b"k", timestamp_ms=each) for each in times]
+        results = await asyncio.wait_for(asyncio.gather(*sends, return_exceptions=True), 5)
+        assert [getattr(each, "offset", None) for each in results] == [0, 1, None, 2]
+
+
+@pytest.mark.parametrize("second", CALLS)
+@pytest.mark.parametrize(("first", "wait_s"), [("send", 0.1), ("send", 9), ("submit", 9)])
+def test_abandoned_record_never_follows_a_later_one(first, wait_s, second):
+    @play(request_timeout_ms=1000, retries_max=0)
+    async def _(site):
+        delay = site.delay()
+        with pytest.raises(TimeoutError if wait_s < 1 else ClientError):
+            await asyncio.wait_for(site.write(first, b"old"), wait_s)
+        await site.write(second, b"new")
+        assert delay.caught
+        delay.release()
+        await asyncio.sleep(2)
+        assert site.values() == [b"new"]
+
+
+def test_one_batch_fences_the_cancelled_sends_of_several_keys():
+    @play()
+    async def _(site):
+        keys, delay = [b"a", b"b", b"c"], site.delay()
+        with suppress(TimeoutError):
+            sends = asyncio.gather(*(site.write("send", b"old", key) for key in keys))
+            await asyncio.wait_for(sends, 0.2)
+        values = [b"%d" % n for n in range(8)]
+        await (await site.producer.submit_many("t", values, [b"other", *keys] * 2))
+        assert delay.caught
+        delay.release()
+        await asyncio.sleep(2)
+        assert site.values() == values
+
+
+@pytest.mark.parametrize("call", CALLS)
+def test_only_a_record_that_was_sent_may_be_written(call):
+    @play(delivery_timeout_ms=2000)
+    async def _(site):
+        with pytest.raises(RecordTooLargeError) as refused:
+            await site.write(call, bytes(2**21))
+        assert not refused.value.maybe_written
+        delay = site.delay(response=True)
+        stored = asyncio.create_task(site.write(call, b"stored"))
+        await until(lambda: delay.caught)
+        site.cluster.kill(1)
+        for attempt in (stored, site.write(call, b"never sent")):
+            with pytest.raises(ClientError) as failed:
+                await attempt
+            assert failed.value.maybe_written is (attempt is stored)
+
+
+def test_stored_batch_is_not_split_after_the_limit_was_lowered():
+    @play()
+    async def _(site):
+        values, delay = [b"%100d" % n for n in range(100)], site.delay(response=True)
+        future = await site.producer.submit_many("t", values)
+        await until(lambda: delay.caught)
+        await site.admin.alter_topic("t", config={"max_message_bytes": 1000})
+        await future
+        assert site.values() == values
+
+
+@pytest.mark.parametrize("call", ["send", "submit"])
+def test_partition_that_cannot_commit_delays_no_other(call):
+    @play(brokers=3)
+    async def _(site):
+        cluster, home = site.cluster, leader(site.cluster, "t").node.config.node_id
+        await site.admin.create_topic(
+            "stuck", partitions=1, replication_factor=3, config={"min_insync_replicas": 3}
+        )
+        replicas = sorted(cluster.machines, key=lambda each: each != home)
+        await site.admin.reassign({("stuck", 0): replicas})
+        await site.admin.elect_leaders()
+        await until(lambda: leader(cluster, "stuck") is leader(cluster, "t"))
+        await site.write(call, b"")
+        cluster.pause(replicas[-1])
+        stuck = asyncio.gather(*(site.write(call, b"", None, "stuck") for _ in range(70)))
+        await asyncio.sleep(8)
+        for _ in range(20):
+            await asyncio.wait_for(site.write(call, b""), 0.3)
+            await asyncio.sleep(0.2)
+        assert not stuck.done()
+        cluster.resume(replicas[-1])
+        await stuck
+        assert len(site.values("stuck")) == 70
