@@ -4,13 +4,14 @@ import base64
 import socket
 import ssl
 import time
+from dataclasses import dataclass
 from email.utils import formatdate
 from urllib.parse import unquote_to_bytes
 
 import pytest
 from standardwebhooks import Webhook, WebhookVerificationError
 
-from streambus_client import Record, RetryAfter
+from streambus_client import Avro, Json, Record, RetryAfter, Topic
 from streambus_connect.errors import ConfigError, InvalidRecordError, OutageError
 from tests.broker.secured import Certificates
 from tests.connect.endpoint import Endpoint
@@ -42,6 +43,27 @@ def test_reference_library_verifies_each_secret(sink, endpoint, secret, valid):
         assert Webhook(each).verify(request.body, request.headers) == {"name": "Zoë"}
     with pytest.raises(WebhookVerificationError):
         Webhook(OTHER).verify(request.body, request.headers)
+
+
+@dataclass
+class Order:
+    id: int
+
+
+@pytest.mark.parametrize("codec", [Json, Avro])
+def test_typed_value_is_sent_as_signed_json(pipeline, sink, endpoint, codec):
+    pipeline.admin.create_topic(topic := Topic("t", value=codec(Order)))
+    pipeline.producer.send(topic, Order(1))
+    [record] = pipeline.records("t", 1)
+    sink(secret=NEW).handle(record)
+    sink(headers={"Content-Type": "application/octet-stream"}).handle(record)
+    sink().handle(record._replace(value=b"\0\0\0\7\7 has no schema"))
+    decoded, raw, other = endpoint.requests
+    assert Webhook(NEW).verify(decoded.body, decoded.headers) == {"id": 1}
+    assert (raw.body, raw.headers["webhook-id"]) == (record.value, decoded.headers["webhook-id"])
+    assert other.body == b"\0\0\0\7\7 has no schema"
+    with pytest.raises(InvalidRecordError, match="cannot decode"):
+        sink().handle(record._replace(value=record.value[:5] + b"\xff"))
 
 
 def test_id_is_stable_but_not_reused_by_a_recreated_topic(sink, endpoint):

@@ -21,8 +21,9 @@ from msgspec import Meta
 from urllib3.connection import HTTPConnection, HTTPSConnection
 from urllib3.exceptions import HTTPError
 
-from streambus_client import RetryAfter
+from streambus_client import RetryAfter, decode_payloads
 from streambus_connect._plugin import Context, Finding, RecordSink
+from streambus_connect._rows.reader import RowReader
 from streambus_connect.errors import ConfigError, InvalidRecordError, OutageError
 
 if TYPE_CHECKING:
@@ -81,13 +82,13 @@ class HttpSettings:
         raise ConfigError("secret", f"must be 24 or more bytes in base64; {_NEW_SECRET}")
 
 
-def _record_headers(record: Record, keys: list[bytes], now_s: int) -> dict[str, str]:
+def _record_headers(record: Record, body: bytes, keys: list[bytes], now_s: int) -> dict[str, str]:
     """The ID covers the record's time and content, because a re-created topic reuses offsets."""
-    body, key = record.value or b"", quote(record.key or b"", safe="")
+    value, key = record.value or b"", quote(record.key or b"", safe="")
     if len(key) > _KEY_CHARACTERS_MAX:
         raise InvalidRecordError(f"its encoded key exceeds {_KEY_CHARACTERS_MAX} characters")
     identity = f"{record.topic} {record.partition} {record.offset} {record.timestamp_ms} {key} "
-    message_id = "msg_" + hashlib.sha256(identity.encode() + body).hexdigest()[:32]
+    message_id = "msg_" + hashlib.sha256(identity.encode() + value).hexdigest()[:32]
     signed = f"{message_id}.{now_s}.".encode() + body
     signatures = [b"v1," + b64encode(hmac.digest(each, signed, "sha256")) for each in keys]
     headers = {
@@ -184,15 +185,29 @@ class HttpSink(RecordSink):
         self._pool = urllib3.connection_from_url(settings.url, maxsize=1000, **self._options)
         self._pool.ConnectionCls = _TlsConnection if self._url.scheme == "https" else _Connection
 
+    def _body(self, value: bytes) -> bytes:
+        """Decode a value with a registry schema, if the request is declared as JSON."""
+        admin, media_type = self.context.admin, self._headers["content-type"].partition(";")[0]
+        if not media_type.strip().lower().endswith("json"):
+            return value
+        [decoded] = decode_payloads([value], admin)
+        if decoded and not decoded.problem:
+            return decoded.text.encode()
+        if not decoded or not RowReader(admin).is_registered(decoded.schema_id):
+            return value
+        kind = OutageError if decoded.retriable else InvalidRecordError
+        raise kind(f"cannot decode the value (schema {decoded.schema_id}): {decoded.problem}")
+
     def handle(self, record: Record) -> None:
         """Send a record, and classify the response."""
         settings = self.settings
         if record.value is None and settings.tombstones == "skip":
             return
-        headers = self._headers | _record_headers(record, self._keys, int(time.time()))
+        content = self._body(record.value or b"")
+        headers = self._headers | _record_headers(record, content, self._keys, int(time.time()))
         try:
             response = self._pool.urlopen(
-                settings.method, self._url.request_uri, record.value or b"", headers,
+                settings.method, self._url.request_uri, content, headers,
                 retries=False, redirect=False, assert_same_host=False, preload_content=False,
             )  # fmt: skip
         except HTTPError as error:

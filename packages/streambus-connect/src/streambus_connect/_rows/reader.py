@@ -155,7 +155,7 @@ class RowReader:
         self, part: str, origins: list[Origin], payloads: list[bytes | None], parse: Convert
     ) -> list[Any]:
         values, invalid = [], {}
-        is_registered = cache(self._is_registered)
+        is_registered = cache(self.is_registered)
         results = decode_payloads(payloads, self._admin, nulls=True)
         for origin, payload, result in zip(origins, payloads, results, strict=True):
             if result and result.problem:
@@ -178,7 +178,7 @@ class RowReader:
         refuse(invalid)
         return values
 
-    def _is_registered(self, schema_id: int) -> bool:
+    def is_registered(self, schema_id: int) -> bool:
         """Tell bytes that only resemble a schema id from a missing grant, which raises an error."""
         try:
             self._admin.schema_registry("GET", f"/schemas/ids/{schema_id}")
