@@ -9,6 +9,7 @@ import pytest
 
 from streambus_client import TopicPartition
 from streambus_connect.testing import crash_test_sink
+from tests.connect.commands import paste
 from tests.connect.endpoint import Endpoint
 from tests.support.waiting import wait_until
 
@@ -186,3 +187,18 @@ def test_http_sink_survives_kills(pipeline, endpoint):
     )
     ids = {each.headers["webhook-id"] for each in endpoint.requests}
     assert len(ids) == len(set(endpoint.accepted()))
+
+
+def test_refusal_of_everything_is_unhealthy_until_the_replay(pipeline, endpoint, start):
+    endpoint.respond = lambda request: 400 if request.path.endswith("hook") else 200
+    pipeline.produce("t", numbers(12))
+    running, other = start(dead_letters="dead"), start(name="other", url=f"{endpoint.url}2")
+    pipeline.records("dead", 12)
+    [state] = running.wait_for("running").tables
+    assert (state.reason, running.status.is_healthy) == ("all_refused", False)
+    endpoint.respond = lambda _: 200
+    paste(state.remedy, "--yes", "-b", pipeline.address)
+    pipeline.produce("t", [b"last"])
+    other.wait(lambda: endpoint.accepted().count(b"last") == 2)
+    assert sorted(endpoint.accepted()) == sorted([*numbers(12), b"last"] * 2)
+    running.wait(lambda: running.status.is_healthy)

@@ -282,3 +282,12 @@ def test_only_replays_for_other_groups_are_skipped(pipeline, events, start):
         pipeline.producer.send("t", group, headers=headers)
     start().wait(lambda: events.execute("select next from positions") == [(4,)])
     assert events.values() == [b"connect-out", b"a"]
+
+
+@BOTH
+def test_only_dead_letters_make_the_sink_unhealthy(pipeline, start):
+    pipeline.produce("t", [None] * 10)
+    running = start(dead_letters="dead")
+    assert running.wait(lambda: running.status.tables)[0].reason == "all_refused"
+    pipeline.produce("t", numbers(1))
+    running.wait(lambda: running.status.is_healthy)

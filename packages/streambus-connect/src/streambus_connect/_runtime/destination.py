@@ -145,6 +145,8 @@ class Destination:
                 pending += [(rest, target), (first, positions_after(first))]
             else:
                 self.stored |= new
+                for topic in {batch.topic for batch in batches}:
+                    del self._task.refusals[topic]
                 self._task.on_progress(sum(batch.record_count for batch in batches))
 
     def _isolate(
@@ -176,4 +178,5 @@ class Destination:
         except RecordTooLargeError:
             self._producer.send(topic, pointer.value, key=pointer.key, headers=pointer.headers)
         self._task.status.dead_letters += 1
+        self._task.refusals[record.topic] += 1
         self._task.context.warn(f"invalid records of {record.topic} were written to {topic}")

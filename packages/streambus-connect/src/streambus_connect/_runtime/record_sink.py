@@ -191,6 +191,8 @@ class _Attempt:
             self._backoff.on_success(began_at)
             self._failures.pop(record[:3], None)
             self._task.status.records += delivered
+            refusals = self._task.refusals
+            refusals[record.topic] = 0 if delivered else refusals[record.topic] + 1
             self._lock.notify_all()
 
     def _on_failure(self, record: Record, began_at: float, error: BaseException) -> float:

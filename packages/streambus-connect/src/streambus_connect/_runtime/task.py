@@ -9,6 +9,7 @@ import math
 import re
 import threading
 import time
+from collections import Counter
 from contextlib import contextmanager
 from functools import partial
 from typing import TYPE_CHECKING, Any, TextIO
@@ -16,6 +17,7 @@ from typing import TYPE_CHECKING, Any, TextIO
 from msgspec.structs import replace
 
 from streambus_client import ClientError, RetryAfter
+from streambus_connect._plugin import TableState
 from streambus_connect._runtime.status import State, Status
 from streambus_connect.errors import ConnectError
 
@@ -34,6 +36,8 @@ _FAILOVER_S = 2
 _REPEAT_S = 60
 """How often an unchanged error is logged."""
 _ERROR_CHARACTERS_MAX = 4000
+_REFUSALS_MAX = 10
+"""So many dead letters of a topic, and no success, point to the destination or the settings."""
 
 
 class Task:
@@ -43,6 +47,7 @@ class Task:
         attempt_at: When the current attempt began, on the monotonic clock.
         failures: The failures since the task was last healthy.
         has_checkpoint: Whether a source has seen a checkpoint, whose loss would be a gap.
+        refusals: The dead letters of each topic since a sink last delivered one of its records.
         arguments: Replaces ``FILE`` in the commands that messages suggest.
         active_at: When the task last showed that it is not blocked, on the monotonic clock.
         stalled_after_s: The time after ``active_at`` from which the task reports a stall.
@@ -65,6 +70,7 @@ class Task:
         self._cut_off_at = math.inf
         self.failures = 0
         self.has_checkpoint = False
+        self.refusals: Counter[str] = Counter()
         self.arguments = "FILE"
         self.active_at, self.stalled_after_s = time.monotonic(), math.inf
 
@@ -124,13 +130,23 @@ class Task:
         text = self.connector.redact(text)
         return re.sub(r"(connect \w+) FILE\b", lambda found: f"{found[1]} {self.arguments}", text)
 
+    def _table_states(self) -> Iterator[TableState]:
+        yield from self.context.tables
+        group, letters = self.connector.group, self.connector.options.dead_letters
+        for topic, count in dict(self.refusals).items():
+            if count >= _REFUSALS_MAX:
+                problem = f"the last {count} records of {topic} all became dead letters"
+                command = f"streambus group replay {group} --from {letters}"
+                remedy = f"fix the cause in their header streambus.error, and run `{command}`"
+                yield TableState(topic, "stale", "all_refused", problem, remedy)
+
     def report(self) -> Status:
         """A copy of the current status. Safe from any thread."""
         status = replace(self.status, time_ms=time.time_ns() // 10**6)
         status.snapshot = self.context.snapshot
         status.tables = tuple(
             dataclasses.replace(x, problem=self.display(x.problem), remedy=self.display(x.remedy))
-            for x in (() if status.state == "standby" else self.context.tables)
+            for x in (() if status.state == "standby" else self._table_states())
         )
         status.warnings = tuple(map(self.display, (*status.warnings, *self.context.warnings)))
         status.error = status.error and self.display(status.error)
