@@ -122,6 +122,19 @@ def test_without_a_leader_no_record_starts_and_a_commit_fails():
     with pytest.raises(AcknowledgeError) as raised:
         core.end_commit([])
     assert list(raised.value.failures) == [("jobs", 0, 0), ("jobs", 0, 1)]
+    assert not raised.value.maybe_written
+
+
+def test_an_acknowledgement_without_a_response_may_be_written():
+    member = Member()
+    core = member.core
+    member.receive((0, 5, 1))
+    core.ledger.finish(core.poll(2, 0), ACCEPT)
+    core.ledger.flush(0)
+    core.fetcher.on_disconnect(member.leader, ConnectionLostError("broker", "reset"), 0)
+    with pytest.raises(AcknowledgeError) as raised:
+        core.end_commit([])
+    assert raised.value.maybe_written
 
 
 @pytest.mark.parametrize("cause", ["own pause", "slow response", "silence"])

@@ -1,17 +1,20 @@
 """A key's records keep the order of the calls, and an error says whether they may be written."""
 
 import asyncio
+import socket
 from contextlib import suppress
 
 import pytest
 
 from streambus_broker.testing import SimulatedCluster
-from streambus_client import AsyncAdmin, AsyncProducer, Topic
+from streambus_client import Admin, AsyncAdmin, AsyncProducer, Producer, Topic
+from streambus_client._network.connection import ConnectionCore
 from streambus_client.errors import ClientError, RecordTooLargeError
 from streambus_protocol import ApiKey, BatchFlags, decode_columns, iterate_batches
 from tests.remote.reading import leader
 from tests.remote.support import until
 from tests.support.late import carries
+from tests.support.line import Line
 
 CALLS = ["send", "submit", "submit_many"]
 SMALL = {"buffer_bytes_max": 1024, "batch_bytes_max": 1024}
@@ -174,3 +177,63 @@ def test_partition_that_cannot_commit_delays_no_other(call):
         cluster.resume(replicas[-1])
         await stuck
         assert len(site.values("stuck")) == 70
+
+
+def test_send_passes_other_keys_that_wait_for_buffer_space():
+    @play(**SMALL)
+    async def _(site):
+        await site.admin.create_topic("two", partitions=2)
+        delay, producer = site.delay(), site.producer
+        waiting = asyncio.gather(*(producer.submit("two", bytes(600), partition=0) for _ in "abc"))
+        await until(lambda: delay.caught)
+        await asyncio.wait_for(producer.send("two", b"", partition=1), 0.2)
+        assert not waiting.done()
+        delay.release()
+        await waiting
+
+
+@pytest.mark.parametrize("call", ["send", "submit"])
+def test_first_batch_that_outlasts_the_retry_window_is_reported(call, caplog):
+    @play(delivery_timeout_ms=3_600_000, retry_backoff_ms_max=20_000)
+    async def _(site):
+        delay = site.delay(response=True)
+        stored = asyncio.create_task(site.write(call, b"stored"))
+        await until(lambda: delay.caught)
+        site.cluster.kill(1)
+        await asyncio.sleep(901)
+        site.cluster.start(1)
+        await stored
+
+    assert "may be stored twice" in caplog.text
+
+
+@pytest.mark.parametrize("second", ["send", "submit"])
+@pytest.mark.parametrize("first", ["send", "submit"])
+def test_blocking_producer_fences_its_abandoned_record(first, second):
+    def write(call, value):
+        sent = getattr(producer, call)("t", value, key=b"k")
+        return (sent if call == "send" else sent.result()).offset
+
+    def cut(data):
+        if b"old value" in data:
+            late.append(data)
+            raise ConnectionResetError
+
+    late = []
+    with Line() as line, line.broker() as address, Admin(address) as admin:
+        admin.create_topic("t", partitions=1)
+        line.drops = cut
+        with Producer(address, retries_max=0) as producer:
+            with pytest.raises(ClientError) as failed:
+                write(first, b"old value")
+            assert failed.value.maybe_written
+            assert write(second, b"new value") == 0
+            host, port = line.targets[address].split(":")
+            with socket.create_connection((host, int(port)), 30) as direct:
+                core = ConnectionCore(address, "late", None)
+                direct.sendall(core.handshake())
+                while not core.receive(direct.recv(65536)):
+                    pass
+                direct.sendall(late[0])
+                assert b"its current epoch is 1" in direct.recv(65536)
+            assert write("send", b"last") == 1

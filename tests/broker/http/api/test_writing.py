@@ -144,6 +144,7 @@ def test_one_invalid_record_refuses_the_whole_request(api, new_topic, record, st
     assert found[0] == status
     assert message in found[1]["message"]
     assert "records" not in found[1]
+    assert found[1]["maybe_written"] is False
     assert api.read(topic) == []
 
 
@@ -173,6 +174,7 @@ def test_a_batch_that_the_leader_refuses_stops_only_its_partition(api, new_topic
     records[1]["timestamp_ms"], records[3]["partition"] = 1, 1
     status, found = api.post(topic, records)
     assert (status, found["error"]) == (400, "INVALID_TIMESTAMP")
+    assert found["maybe_written"] is True
     assert [each["status"] for each in found["records"]] == [
         "written",
         "failed",

@@ -56,5 +56,8 @@ def error_response(scope: Scope, status: int, error: RefusedError | ProtocolErro
         scope[REPLACED_STATUS] = status
         last_id = b"id: %b\n" % headers.get("last-event-id", "").encode("latin-1")
         return Response(last_id + problem_event(error, status), 200, HEADERS, EVENT_STREAM)
-    body = json.dumps(describe(error), separators=(",", ":"))
+    problem = describe(error)
+    if scope["method"] == "POST" and scope["path"].startswith("/v1/"):
+        problem["maybe_written"] = False  # a write that has begun reports its own outcome
+    body = json.dumps(problem, separators=(",", ":"))
     return Response(body, status, HEADERS, "application/json")

@@ -16,7 +16,10 @@ from streambus_client._aio._driver import AsyncClient
 from streambus_client._aio._signal import Signal
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
+    from collections.abc import Awaitable, Callable, Container
+
+    _Keys = Container[bytes | int | None] | None
+    """A call's keys, with the chosen partition in place of a missing key; None if not yet known."""
 
 T = TypeVar("T")
 
@@ -28,12 +31,14 @@ class AsyncOrderingClient(AsyncClient):
         super()._init_process_state()
         self._call_queues: dict[str, _CallQueue] = {}
 
-    async def _in_order(self, topic: str, step: Callable[[], Awaitable[T]]) -> T:
+    async def _in_order(
+        self, topic: str, step: Callable[[], Awaitable[T]], keys: _Keys = None
+    ) -> T:
         """Run a step that may wait, without letting later calls overtake the current one."""
         self._check_open()
         queue = self._call_queues.setdefault(topic, _CallQueue())
         try:
-            return await queue.run(step)
+            return await queue.run(step, keys)
         finally:
             if not queue.waiting:
                 self._call_queues.pop(topic, None)
@@ -43,9 +48,15 @@ class AsyncOrderingClient(AsyncClient):
         queue = self._call_queues.get(topic)
         return queue is not None and not queue.has_turn()
 
+    def _has_earlier_call(self, topic: str, key: bytes | int) -> bool:
+        """Like `_must_wait` for a ``send``, which passes other keys: it needs no buffer space."""
+        return self._must_wait(topic) and any(
+            keys is None or key in keys for keys in self._call_queues[topic].waiting.values()
+        )
+
     def _end_call(self, topic: str) -> None:
         """Record that the current call has handed over its records."""
-        if (queue := self._call_queues.get(topic)) is not None:
+        if (queue := self._call_queues.get(topic)) is not None and queue.has_turn():
             queue.is_mid_call = False
 
 
@@ -56,12 +67,12 @@ class _CallQueue:
     next calls need not queue: otherwise, tasks that submit in loops would switch for every record.
 
     Attributes:
-        waiting: a signal for each call, oldest first.
+        waiting: the signal and the keys of each call, oldest first.
         is_mid_call: whether the call that got the turn has yet to hand over its records.
     """
 
     def __init__(self) -> None:
-        self.waiting: OrderedDict[Signal, None] = OrderedDict()
+        self.waiting: OrderedDict[Signal, _Keys] = OrderedDict()
         self.is_mid_call = False
         self._turn: object = None
 
@@ -69,11 +80,11 @@ class _CallQueue:
         """Whether the current task may hand over records now."""
         return self._turn is _current_task()
 
-    async def run(self, step: Callable[[], Awaitable[T]]) -> T:
+    async def run(self, step: Callable[[], Awaitable[T]], keys: _Keys) -> T:
         """Run a step, at the same time as those of other calls, and then wait for the turn."""
         ticket, waiting = Signal(), self.waiting
         try:
-            waiting[ticket] = None
+            waiting[ticket] = keys
             if self.is_mid_call and self.has_turn():
                 waiting.move_to_end(ticket, last=False)
             self._turn = None

@@ -213,7 +213,7 @@ class AsyncSendingClient(AsyncEncodingClient):
         if IS_ASYNC:
             self._check_open()
             if self._call_queues or self._session.clock() >= self._yield_at:
-                await self._maybe_yield(topic)
+                await self._maybe_yield(topic, (partition if key is None else key,))
                 check()
         count = 0
         try:
@@ -246,7 +246,8 @@ class AsyncSendingClient(AsyncEncodingClient):
                             )
                         break
                 if count:
-                    await self._in_order(topic, partial(self._wait_for_space, size_bytes))
+                    wait = partial(self._wait_for_space, size_bytes)
+                    await self._in_order(topic, wait, (partition if key is None else key,))
                 else:
                     count = await self._cached_partition_count(topic, partition)
                 check()
@@ -279,10 +280,11 @@ class AsyncSendingClient(AsyncEncodingClient):
         parts: list[tuple[Outcome, int, TopicPartition, int]] = []
         with self._lock:
             runs = core.split_into_runs(topic, values, keys, partition, count)
+        order_keys = (partition,) if keys is None else keys if partition is None else None
         try:
             for part in runs:
                 if IS_ASYNC:
-                    await self._maybe_yield(topic)
+                    await self._maybe_yield(topic, order_keys)
                 while True:
                     check()
                     with self._lock:
@@ -291,7 +293,8 @@ class AsyncSendingClient(AsyncEncodingClient):
                             self._submitted = True
                             batch, index = core.extend(part, timestamp_ms)
                             break
-                    await self._in_order(topic, partial(self._wait_for_space, part.size_bytes))
+                    wait = partial(self._wait_for_space, part.size_bytes)
+                    await self._in_order(topic, wait, order_keys)
                 parts.append((batch.outcome, index, part.where, len(part.values)))
                 background.start()
         except BaseException as error:
@@ -305,9 +308,9 @@ class AsyncSendingClient(AsyncEncodingClient):
 
     if IS_ASYNC:
 
-        async def _maybe_yield(self, topic: str) -> None:
+        async def _maybe_yield(self, topic: str, keys: Sequence[bytes | int | None] | None) -> None:
             if self._session.clock() >= self._yield_at or self._must_wait(topic):
-                await self._in_order(topic, checkpoint)
+                await self._in_order(topic, checkpoint, keys)
                 self._yield_at = self._session.clock() + _YIELD_INTERVAL_S
 
     async def _wait_for_space(self, size_bytes: int) -> None:

@@ -83,20 +83,27 @@ class AsyncProducerShell(AsyncSendingClient):
             partition = validate_partition(partition)
         size_bytes, flat_headers = validate_record(topic, value, key, headers)
         self._check_open()
-        is_ordered = key is not None or partition is not None
-        if not (count := self._core.cached_partition_count(topic, partition)):
+        order_key = partition if key is None else key
+        count = self._core.cached_partition_count(topic, partition)
+        if not count and topic in self._call_queues:  # a lookup would queue behind all other keys
+            count = await self._cached_partition_count(topic, partition)
+        if not count:
             look_up = partial(self._fresh_partition_count, topic, partition)
-            count = await (self._in_order(topic, look_up) if is_ordered else look_up())
-        elif is_ordered and self._must_wait(topic):
-            await self._in_order(topic, checkpoint)
+            if order_key is None:
+                count = await look_up()
+            else:
+                count = await self._in_order(topic, look_up, (order_key,))
+        elif order_key is not None and self._has_earlier_call(topic, order_key):
+            await self._in_order(topic, checkpoint, (order_key,))
         where = self._core.choose_partition(topic, key, partition, count)
         self._core.partitioner.batch_closed(topic, where.partition)
         sends, fence = self._sends[where], self._find_fence(where, key)
         # Unacknowledged requests stay in order only on one connection, so they join no batch.
-        token = key if is_ordered and self._options.acks else object()
+        token = key if order_key is not None and self._options.acks else object()
         if token in sends.records or self._core.must_queue(where, fence):
             while not (self._closing or self._core.accumulator.has_room(size_bytes)):
-                await self._in_order(topic, partial(self._wait_for_space, size_bytes))
+                wait = partial(self._wait_for_space, size_bytes)
+                await self._in_order(topic, wait, (order_key,))
             self._end_call(topic)
             self._check_accepting()
             try:

@@ -15,5 +15,5 @@ T = TypeVar("T")
 class OrderingClient(Client):
     """Runs the steps that the async producer has to keep in order."""
 
-    def _in_order(self, _topic: str, step: Callable[[], T]) -> T:
+    def _in_order(self, _topic: str, step: Callable[[], T], _keys: object = None) -> T:
         return step()

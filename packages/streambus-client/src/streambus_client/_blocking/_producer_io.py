@@ -241,7 +241,8 @@ class SendingClient(EncodingClient):
                             )
                         break
                 if count:
-                    self._in_order(topic, partial(self._wait_for_space, size_bytes))
+                    wait = partial(self._wait_for_space, size_bytes)
+                    self._in_order(topic, wait, (partition if key is None else key,))
                 else:
                     count = self._cached_partition_count(topic, partition)
                 check()
@@ -271,6 +272,7 @@ class SendingClient(EncodingClient):
         parts: list[tuple[Outcome, int, TopicPartition, int]] = []
         with self._lock:
             runs = core.split_into_runs(topic, values, keys, partition, count)
+        order_keys = (partition,) if keys is None else keys if partition is None else None
         try:
             for part in runs:
                 while True:
@@ -281,7 +283,8 @@ class SendingClient(EncodingClient):
                             self._submitted = True
                             batch, index = core.extend(part, timestamp_ms)
                             break
-                    self._in_order(topic, partial(self._wait_for_space, part.size_bytes))
+                    wait = partial(self._wait_for_space, part.size_bytes)
+                    self._in_order(topic, wait, order_keys)
                 parts.append((batch.outcome, index, part.where, len(part.values)))
                 background.start()
         except BaseException as error:

@@ -42,6 +42,7 @@ from streambus_client._producer.idempotence import (
     SequenceOutcome,
     Sequencer,
     classify,
+    late_retry_warning,
 )
 from streambus_client._producer.outcome import combined_error
 from streambus_client._producer.partitioners import make_partitioner, supports_fast_path
@@ -579,8 +580,9 @@ def send_idempotent(
                 if sequencer.exhausted:
                     sequencer = yield from new_sequencer(session, record.deadline)
                 stamp = sequencer.assign_sequence(record.where, 1)
+            began_s = session.clock()
             try:
-                return (yield from _send_batch(session, record, stamp))
+                result = yield from _send_batch(session, record, stamp)
             except BrokerError as error:
                 if error.code not in SEQUENCE_CODES:
                     raise
@@ -595,6 +597,10 @@ def send_idempotent(
                 sequencer.on_rejected(record.where, error.code)
                 stamp, record = None, record._replace(maybe_written=False)
                 yield retry.pause(error)
+            else:
+                if warning := late_retry_warning(record.where, stamp, session.clock() - began_s):
+                    session.warn(warning)
+                return result
 
 
 def _send_batch(

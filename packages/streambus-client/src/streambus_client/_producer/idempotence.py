@@ -35,6 +35,9 @@ EPOCH_MAX = 2**15 - 1
 BATCHES_IN_FLIGHT_MAX = 5
 """Brokers remember the offsets of this many batches per producer and partition."""
 
+RETRY_WINDOW_S = 900
+"""Brokers remember a producer for at least this long."""
+
 SEQUENCE_CODES = frozenset(
     {
         ErrorCode.OUT_OF_ORDER_SEQUENCE,
@@ -130,6 +133,19 @@ class Sequencer:
         self.bump_epoch(where)
         if code == ErrorCode.INVALID_PRODUCER_EPOCH:
             self.exhausted = True
+
+
+def late_retry_warning(where: TopicPartition, stamp: ProducerStamp, age_s: float) -> str | None:
+    """The warning for an acknowledged retry that may be a duplicate.
+
+    A broker that has forgotten a producer refuses all its batches but the first of an epoch.
+    """
+    if stamp.base_sequence or age_s < RETRY_WINDOW_S:
+        return None
+    return (
+        f"{where} acknowledged a batch after {age_s:.0f} s of retries; it may be stored twice if"
+        " the broker has expired this producer meanwhile (producer_idle_ms_max)"
+    )
 
 
 class SequenceOutcome(Enum):

@@ -43,6 +43,7 @@ from streambus_client._producer.idempotence import (
     SEQUENCE_CODES,
     SequenceOutcome,
     classify,
+    late_retry_warning,
 )
 from streambus_client._producer.reroute import reroute_batch
 from streambus_client._producer.wakeups import MAINTENANCE, LoopId, Wakeups
@@ -489,7 +490,7 @@ class Sender:
                 continue
             if not result.error:
                 if self._backoffs and self._backoffs.pop(batch.where, None) is not None:
-                    self._session.waits.finish(str(batch.where))
+                    self._end_retries(batch, now)
                 if batch.fence is not None:
                     self.fences.remove(batch.where, batch.fence)
                 elif self.fences.of_batches:
@@ -500,6 +501,12 @@ class Sender:
                 continue
             callbacks += self._on_refusal(batch, result, now)
         return callbacks
+
+    def _end_retries(self, batch: PendingBatch, now: float) -> None:
+        self._session.waits.finish(str(batch.where))
+        stamp = batch.stamp if batch.maybe_written and not batch.flags else None
+        if stamp and (warning := late_retry_warning(batch.where, stamp, now - batch.opened_at)):
+            self._session.warn(warning)
 
     def _on_refusal(self, batch: PendingBatch, result: ProducedPartition, now: float) -> Callbacks:
         self.wakeups.wake_all()

@@ -186,6 +186,7 @@ class Delivery:
         late: The entries of ``lost`` whose records were then accepted.
         successors: The later deliveries of lost records whose handlers still run, by offset.
         failures: The failed acknowledgements that a handler's commit has to report, by offset.
+        maybe_written: The offsets with a failed acknowledgement that may have been stored.
     """
 
     leader: Leader
@@ -208,6 +209,7 @@ class Delivery:
     late: dict[int, ClientError] = field(default_factory=dict)
     successors: dict[int, Delivery] = field(default_factory=dict)
     failures: dict[int, ClientError] = field(default_factory=dict)
+    maybe_written: set[int] = field(default_factory=set)
 
     def held(self) -> list[int]:
         """The offsets that have no outcome yet."""

@@ -442,6 +442,8 @@ class Ledger:
 
     def _resend(self, delivery: Delivery, ack: Acknowledgement, error: ClientError) -> None:
         offsets = [position[2] for position in positions_of((ack,))]
+        if error.maybe_written:
+            delivery.maybe_written.update(offsets)
         if not delivery.owners.keys().isdisjoint(offsets):  # it was delivered again
             self._fail(delivery, (ack,), error)
         elif offsets:
@@ -452,7 +454,7 @@ class Ledger:
         """Keep the started records and the outcomes of a connection for the next one."""
         for exchange in leader.in_flight:
             for ack, each in zip(acknowledgements_of(exchange), exchange.deliveries, strict=False):
-                self._resend(each, ack, error)
+                self._resend(each, ack, error._with_outcome(maybe_written=True))
         self.detach({at for at, claim in self.claims.latest.items() if claim.leader is leader})
 
     # --- Failures ---------------------------------------------------------------------------------
@@ -518,6 +520,9 @@ class Ledger:
         self._add_failures(delivery, dict.fromkeys(positions_of(acks), error))
 
     def _add_failures(self, delivery: Delivery, failures: dict[Position, ClientError]) -> None:
+        for position, error in failures.items():
+            if position[2] in delivery.maybe_written:
+                failures[position] = error._with_outcome(maybe_written=True)
         delivery.failures |= {position[2]: error for position, error in failures.items()}
         _remember(self.failures, failures)
         self._unlogged |= failures

@@ -94,6 +94,10 @@ _SCHEMAS = {
     "Problem": _object(
         {"error": _TEXT, "message": _TEXT},
         records=_ref("Outcomes"),
+        maybe_written={
+            "type": "boolean",
+            "description": "Whether any posted record may be written.",
+        },
         retriable={"type": "boolean", "description": "In events: whether the error is temporary."},
     ),
 }

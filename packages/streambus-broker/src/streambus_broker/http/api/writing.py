@@ -77,6 +77,9 @@ class Write:
         finally:
             counters.pending_writes -= 1
         status, problem = max(self._failures, key=lambda each: each[0], default=(200, {}))
+        if problem:
+            statuses = (each["status"] for each in self._results.values())
+            problem["maybe_written"] = any(each != "failed" for each in statuses)
         return status, {**problem, "records": [each for _, each in sorted(self._results.items())]}
 
     async def prepare(self, body: bytes, media_type: str) -> dict[int, list[Batch]]:
