@@ -6,6 +6,7 @@ import pytest
 
 from streambus_broker.controller.commands import DeleteTopic
 from streambus_broker.errors import UncertainError
+from streambus_broker.network.peers import PeerError
 from streambus_broker.testing import SimulatedCluster
 from streambus_client import AsyncAdmin, AsyncProducer
 from streambus_protocol import ApiKey, BackupPauseRequest, BackupPauseResponse
@@ -77,15 +78,28 @@ def test_late_fetch_leaves_the_followers_new_session_alone():
     cluster.run(program, limit_s=120)
 
 
-def test_former_controller_does_not_end_its_successors_commit_pause():
+@pytest.mark.parametrize("next_controller", [1, 2])
+def test_late_resume_does_not_end_the_next_commit_pause(next_controller):
     cluster = SimulatedCluster(1)
 
+    async def pause(sender, duration_ms):
+        transport = cluster.machines[sender].broker.quorum.transport
+        await transport.request(
+            3, BackupPauseRequest(sender, duration_ms), BackupPauseResponse, 0.1
+        )
+
+    async def resume():
+        with pytest.raises(PeerError):
+            await pause(1, 0)
+
     async def program():
-        for sender, duration_ms in ((1, 2000), (2, 0)):
-            machine, request = cluster.machines[sender], BackupPauseRequest(sender, duration_ms)
-            await machine.process.start(
-                machine.broker.quorum.transport.request, 3, request, BackupPauseResponse, 1
-            )
+        delay = cluster.simulation.network.delay_next(carries(ApiKey.BACKUP_PAUSE))
+        await cluster.machines[1].process.start(resume)
+        assert delay.caught
+        if next_controller == 1:
+            await asyncio.sleep(4)  # it reconnects
+        await cluster.machines[next_controller].process.start(pause, next_controller, 2000)
+        delay.release()
         began_s = cluster.now_s
         await cluster.machines[3].broker.coordinators.commit_gate.wait_open()
         assert cluster.now_s - began_s > 1.5

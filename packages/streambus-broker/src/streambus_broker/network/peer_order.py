@@ -1,6 +1,6 @@
 """Serves each broker's requests in the order in which it sent them, also across reconnections.
 
-A broker has one connection to this broker for replication, and one for its other requests. It
+Apart from replication, a broker sends its requests to this broker on a single connection. It
 opens a new one only after it has abandoned the previous one, whose data may still arrive. So the
 first request on a newer connection closes the older one. Requests follow a completed handshake,
 which is why the receiver's connection numbers give the sender's order.
@@ -20,16 +20,15 @@ class PeerOrder:
     """The current connections of the other brokers."""
 
     def __init__(self) -> None:
-        self._current: dict[tuple[int, bool], tuple[Connection, str]] = {}
+        self._current: dict[int, tuple[Connection, str]] = {}
 
     def admit(self, connection: Connection, request: Any) -> bool:
         """Whether to serve an inter-broker request; closes a superseded connection."""
         kind = type(request)
-        if kind is ReplicaProgressRequest or not connection.is_peer:
-            return True  # progress counts only within its connection's fetch session
+        if kind in (ReplicaFetchRequest, ReplicaProgressRequest) or not connection.is_peer:
+            return True  # a follower's new fetch session closes its former connection
         sender = request.sender if kind is RaftMessagesRequest else request.broker_id
-        key = (sender, kind is ReplicaFetchRequest)
-        other, address = self._current.get(key, (None, ""))
+        other, address = self._current.get(sender, (None, ""))
         if other is connection:
             return True
         # A broker that was started with a duplicate id must not disconnect the rightful one.
@@ -39,5 +38,5 @@ class PeerOrder:
                 return False
             if not other.transport.is_closing():
                 other.abort()
-        self._current[key] = (connection, connection.address)
+        self._current[sender] = (connection, connection.address)
         return True
