@@ -77,6 +77,22 @@ def test_exclusion_outlasts_a_dump_and_restore(shop):
     assert copied["after"] == {"id": 1, "note": "seen"}
 
 
+def test_attached_table_brings_its_excluded_column_along(shop):
+    shop.sql("create table staged (like pay including all)")
+    shop.open(exclude_columns=("public.staged.card",)).drain()
+    shop.sql(
+        "alter table pay attach partition staged for values from (2) to (3)", ROW.format("pay")
+    )
+    assert [each["after"] for each in events(shop.drain())] == [{"id": 2, "note": "seen"}]
+
+
+def test_copy_whose_key_is_the_excluded_column_is_paused(shop):
+    shop.open(publication="everything", exclude_columns=("public.pay.card",)).drain()
+    shop.sql("create table cards (card text primary key); insert into cards select card from pay")
+    assert shop.drain() == []
+    assert shop.states()[0] == ("public.cards", "paused", "check")
+
+
 def test_unrelated_table_and_lifted_exclusion_are_published(shop):
     shop.open(exclude_columns=("public.pay.card",)).drain()
     shop.sql("create table deck (id int primary key, card text, suit text)")

@@ -156,6 +156,11 @@ def read_labels(connection: Connection) -> dict[int, dict[int, str]]:
     return {each.oid: dict(each.labels) for each in connection.select(_Labels, _LABELS)}
 
 
+def is_partition(connection: Connection, oid: int) -> bool:
+    """Whether a table is attached to another now."""
+    return connection.execute(f"SELECT pg_partition_root({oid})::oid <> {oid}") == ["t"]
+
+
 def has_older_rows(connection: Connection, table: str, xid: int) -> bool:
     """Whether a table surely has rows from before a transaction, so was not truncated since."""
     try:

@@ -56,6 +56,7 @@ class Exclusions:
         self._settings, self.lineage = settings, lineage
         self._tables: dict[int, Table] = {}
         self._marks: dict[int, dict[int, str]] = {}  # the origin, by OID and column number
+        self._followed: object = None
         self.forget(())
 
     @property
@@ -94,6 +95,10 @@ class Exclusions:
         if not self.are_used:
             lineage.seen = None
             return
+        inputs = tables, members, is_via_root, [*map(tuple, lineage.origins.values())]
+        if inputs == self._followed:
+            return
+        self._followed = inputs
         present = {name: number for each in tables for number, name in _names(each, each.name)}
         for origin in {*lineage.origins, *lineage.aliases.values()} & present.keys():
             if not self._excludes(origin, present[origin]):
@@ -165,6 +170,15 @@ class Exclusions:
             if is_derived or is_similar or names <= theirs:
                 columns.update(self._columns(other))
         return whole, columns
+
+    def has_columns(self, oid: int) -> bool:
+        """Whether a table has excluded columns."""
+        return any(self._marks.get(oid, ()))
+
+    def withheld_keys(self, table: Table) -> list[str]:
+        """The withheld columns that record keys would reveal."""
+        key = {f"{table.name}.{each}" for each in table.layout.key}
+        return [name for _, name, _ in self.withheld(table) if name in key]
 
     def hides_table(self, oid: int, name: str) -> bool:
         """Whether an exclusion has followed a table to a name."""

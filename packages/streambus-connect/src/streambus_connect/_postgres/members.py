@@ -57,6 +57,7 @@ class Members:
         self._publication, self._position = publication, position
         self._dropped: set[Place] = set()
         self._dropped_lsn = 0
+        self._compared: object = None
 
     def reconcile(self, *, snapshot: bool) -> list[str]:
         """Read the catalog, and return the added tables. ``snapshot`` schedules their copy.
@@ -130,6 +131,11 @@ class Members:
 
     def _compare_shapes(self) -> None:
         labels, settings = read_labels(self._connection), self._settings
+        marks = [*map(tuple, self._position.lineage.origins.values())]
+        inputs = self._publication.tables, list(self._position.tables), labels, marks
+        if inputs == self._compared:
+            return
+        self._compared = inputs
         for name, table in self._publication.tables.items():
             member = self._position.tables.get(name)
             if not member or member.oid != table.layout.oid or settings.is_outbox(name):
@@ -139,8 +145,8 @@ class Members:
                 member.miss("attach")
             parts = [each.layout for each in table.partitions]
             now = Published(table.layout, parts, self._publication.shown(table), labels)
-            then, member.shape, member.attached = member.shape, now.shape, attached
-            if then and then != now.shape:
+            then, member.shape, member.attached = member.shape, now.shape.pack(), attached
+            if then and then != member.shape:
                 self._on_drift(table, member, now.drift(then))
 
     def _on_drift(self, table: Table, member: Member, drift: Drift) -> None:
@@ -154,7 +160,8 @@ class Members:
             member.miss("key")
         if not drift.has_new_values:
             return
-        is_wanted = settings.snapshot and settings.snapshot_on_change and member.missed != "key"
+        is_repairable = member.missed in (None, "detach")
+        is_wanted = settings.snapshot and settings.snapshot_on_change and is_repairable
         if name not in position.pending:
             if not (is_wanted and table.layout.key and self._can_copy(table)):
                 member.miss("alter")

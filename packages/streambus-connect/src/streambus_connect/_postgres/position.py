@@ -9,7 +9,6 @@ import msgspec
 from msgspec import Struct, field
 
 from streambus_connect._postgres.pgoutput import Begin, Change, format_lsn, parse_lsn
-from streambus_connect._postgres.shapes import Shape  # noqa: TC001 - msgspec resolves annotations
 from streambus_connect.errors import FatalError, GapError
 
 if TYPE_CHECKING:
@@ -61,7 +60,7 @@ class Member(Struct, omit_defaults=True):
         omitted: The operations that the publication omits.
         attached: The IDs of the transactions that attached existing tables as its partitions.
         missed: An event since its snapshot that has no records.
-        shape: Its shape at the last look at the catalog.
+        shape: Its packed `Shape` at the last look at the catalog.
     """
 
     oid: int
@@ -69,7 +68,7 @@ class Member(Struct, omit_defaults=True):
     omitted: tuple[str, ...] = ()
     attached: tuple[int, ...] = ()
     missed: Missed | None = None
-    shape: Shape | None = None
+    shape: str | None = None
 
     def miss(self, event: Missed) -> None:
         """Record an event, unless a more serious one is recorded."""

@@ -223,6 +223,10 @@ class Publication:
         if table.is_partitioned and not table.identity:
             problem = f"new partitions do not inherit the replica identity of {name}"
             yield Finding(problem, "create each with REPLICA IDENTITY FULL", is_error=False)
+        for column in self.exclusions.withheld_keys(table):
+            remedy = "exclude the table, or add the column to exclude_columns to accept that"
+            is_new = not self._position or name not in self._position.tables
+            yield Finding(f"the key {column} may reveal excluded values", remedy, is_new)
         if child := self._children.get(table.oid):
             problem = f"the rows of inheriting tables, such as {child}, are not part of {name}"
             yield Finding(problem, "add them to tables or exclude_tables", is_error=False)

@@ -21,7 +21,7 @@ from contextlib import closing
 from typing import TYPE_CHECKING
 
 from streambus_connect._plugin import Context, Limits, Snapshot, SourceRecord
-from streambus_connect._postgres.catalog import read_definition, read_types
+from streambus_connect._postgres.catalog import is_partition, read_definition, read_types
 from streambus_connect._postgres.members import Members
 from streambus_connect._postgres.pgoutput import (
     Begin,
@@ -56,7 +56,6 @@ if TYPE_CHECKING:
 
 RECONCILE_S = 5.0
 """How often the catalog is read for tables that were added or have left the publication."""
-_AFTER_DDL_S = 0.5
 FIXED_MINOR_VERSIONS = {14: 18, 15: 13, 16: 9, 17: 5}
 """Before these, a transaction that is open while its table is published can hide all further
 changes of that table from the stream. A stream that starts after the transaction has them."""
@@ -78,6 +77,7 @@ class Reader:
         self._publication, self._slot, self._position = publication, slot, position
         self._members = Members(settings, context, connection, publication, position)
         self._formats: dict[int, TableFormat | OutboxFormat | None] = {}
+        self._relations: dict[int, Relation] = {}
         self._unrepeatable: set[int] = set()  # keyless tables and outboxes
         fixed = FIXED_MINOR_VERSIONS.get(connection.version, 0)
         self._needs_restart = self._misses_new_tables = connection.minor_version < fixed
@@ -122,8 +122,11 @@ class Reader:
         return self._batch.records
 
     def _reconcile(self) -> None:
-        settings = self._settings
+        settings, lineage = self._settings, self._position.lineage
+        withheld = dict(lineage.aliases)
         added = self._members.reconcile(snapshot=settings.snapshot)
+        if lineage.aliases != withheld or (added and withheld):
+            self._formats.clear()
         self._needs_restart |= self._misses_new_tables and bool(added)
         if not settings.snapshot and (tables := [x for x in added if not settings.is_outbox(x)]):
             self._context.warn(f"added without their earlier rows: {', '.join(tables)}")
@@ -225,7 +228,10 @@ class Reader:
                     count += 1
                     if count <= position.changes:
                         continue
-                    form = formats[message.oid]
+                    try:
+                        form = formats[message.oid]
+                    except KeyError:
+                        form = formats[message.oid] = self._format(self._relations[message.oid])
                     if form and message.oid in self._unrepeatable and self._awaits_copy(form.name):
                         form = yield from self._before_copy(form)
                     position.changes, position.last_commit = count, commit
@@ -248,7 +254,7 @@ class Reader:
                 elif type(message) is Origin:
                     stamp = transaction_members(commit[1], xid, self._previous_lsn, message)
                 elif type(message) is Relation:
-                    formats[message.oid] = self._format(message)
+                    self._on_relation(message)
                 elif type(message) is Truncate:
                     self._on_truncate(message)
             yield
@@ -265,6 +271,16 @@ class Reader:
             time.sleep(0.01)
         self._is_blocked = False
         return form
+
+    def _on_relation(self, relation: Relation) -> None:
+        self._relations[relation.oid] = relation
+        self._formats.pop(relation.oid, None)
+        table = self._publication.catalog.get(relation.oid)
+        is_guarded = (
+            table and not table.ancestors and self._publication.exclusions.has_columns(table.oid)
+        )
+        if is_guarded and is_partition(self._connection, relation.oid):
+            self._reconcile()  # its new root gets its exclusions
 
     def _on_truncate(self, message: Truncate) -> None:
         for member in self._position.tables.values():
@@ -285,7 +301,6 @@ class Reader:
             name in self._publication.tables and name not in known
         ):
             self._reconcile()
-        self._reconcile_at = min(self._reconcile_at, time.monotonic() + _AFTER_DDL_S)
         for other, member in self._position.tables.items():
             if member.oid == relation.oid and other != name and other not in self._position.pending:
                 member.miss("rename")
@@ -299,6 +314,8 @@ class Reader:
         database = connection.database
         form = TableFormat(settings, context, database, relation, definition, types, hidden)
         (self._unrepeatable.discard if form.key else self._unrepeatable.add)(relation.oid)
+        if (table := self._publication.tables.get(name)) and table.layout.key != definition.key:
+            self._reconcile_at = -math.inf  # sinks may lack rows until the table is copied again
         return form
 
     def _hidden(self, name: str, relation: Relation, definition: Definition) -> set[str] | None:
@@ -307,6 +324,8 @@ class Reader:
             self._publication.exclusions,
             self._publication.catalog.get(relation.oid),
         )
+        if table and table.name not in self._position.tables and exclusions.withheld_keys(table):
+            return None
         sent = [each.name for each in relation.columns]
         fields = [
             Field(each.number, each.name)

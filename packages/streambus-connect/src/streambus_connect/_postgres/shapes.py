@@ -6,9 +6,10 @@ stored with each batch, so a shape holds checksums instead of names and types.
 
 from __future__ import annotations
 
+from base64 import b64decode, b64encode
 from typing import TYPE_CHECKING, NamedTuple
 
-from msgspec import Struct, field
+from msgspec import Struct, field, msgpack
 from xxhash import xxh32_intdigest
 
 if TYPE_CHECKING:
@@ -51,11 +52,11 @@ class Layout(Struct):
         return {each.name for each in self.fields}
 
 
-class Shape(Struct, omit_defaults=True):
+class Shape(Struct, array_like=True):
     """What the records of a table depend on.
 
     Attributes:
-        columns: Four bytes for each published column: a checksum of its number and name.
+        columns: Three bytes for each published column: a checksum of its number and name.
         width: The highest column number.
         altered: A checksum of the transactions that defined the published columns.
         files: The file number of the table and of each partition, by OID.
@@ -66,9 +67,13 @@ class Shape(Struct, omit_defaults=True):
     columns: bytes
     width: int
     altered: int
-    files: dict[str, int]
+    files: dict[int, int]
     key: tuple[tuple[int, int, int], ...] = ()
     labels: tuple[int, int] | None = None
+
+    def pack(self) -> str:
+        """The form in a position, which costs little to copy."""
+        return b64encode(msgpack.encode(self)).decode()
 
 
 class Drift(NamedTuple):
@@ -92,7 +97,7 @@ def _checksum(*facts: object) -> int:
 
 
 def _identity(column: Field) -> int:
-    return _checksum(column.number, column.name)
+    return _checksum(column.number, column.name) >> 8
 
 
 class Published:
@@ -117,19 +122,19 @@ class Published:
         self._labels = sorted({x for y in self._fields for x in labels.get(y.type_oid, {}).items()})
         key = (each for each in self._fields if each.name in layout.key)
         self.shape = Shape(
-            columns=b"".join(_identity(each).to_bytes(4) for each in self._fields),
+            columns=b"".join(_identity(each).to_bytes(3) for each in self._fields),
             width=max((each.number for each in layout.fields), default=0),
             altered=_checksum(*(each.altered for each in self._fields)),
-            files={str(each.oid): each.file for each in self._parts if each.file},
+            files={each.oid: each.file for each in self._parts if each.file},
             key=tuple((_identity(each), each.type_oid, each.altered) for each in key),
             labels=(self._labels[-1][0], _checksum(*self._labels)) if self._labels else None,
         )
 
-    def drift(self, then: Shape) -> Drift:
+    def drift(self, packed: str) -> Drift:
         """Compare the table with an earlier shape."""
-        now = self.shape
-        known = {int.from_bytes(then.columns[x : x + 4]) for x in range(0, len(then.columns), 4)}
-        replaced = [int(x) for x, file in now.files.items() if then.files.get(x, file) != file]
+        now, then = self.shape, msgpack.decode(b64decode(packed), type=Shape)
+        known = {int.from_bytes(then.columns[x : x + 3]) for x in range(0, len(then.columns), 3)}
+        replaced = [x for x, file in now.files.items() if then.files.get(x, file) != file]
         is_converted = bool(replaced) and now.altered != then.altered
         filled = {x.name for each in self._parts for x in each.fields if x.is_filled}
         has_new_column = any(
