@@ -250,7 +250,8 @@ def test_documented_grants_are_those_of_check_and_suffice(events, copied, both, 
                 paste(each["remedy"])
         topics = ("_connect.status", "_connect.checkpoints.in", "events")
         assert set(admin.alter_grants()["worker"]) == {
-            *(f"{right} {topic}" for right in ("write", "manage") for topic in topics),
+            *(f"write {each}" for each in topics),
+            *(f"manage {each}" for each in topics[1:]),
             *(f"read {each}" for each in (*topics[1:], "group:connect-in", "group:connect-out")),
         }
         log_in("worker")
@@ -261,7 +262,7 @@ def test_documented_grants_are_those_of_check_and_suffice(events, copied, both, 
                 wait_until(lambda count=count: copied.values() == numbers(count), pause_s=0.1)
                 assert run.stop() == 0
             if count == 3:
-                admin.alter_grants("worker", remove=[f"manage {each}" for each in topics])
+                admin.alter_grants("worker", remove=[f"manage {each}" for each in topics[1:]])
         connect(broker, "check", both)
         assert "grant worker read _connect.status" in connect(broker, "status", both, code=4)
         admin.alter_grants("worker", add=["read _connect.status"])

@@ -1,4 +1,5 @@
 import os
+import shutil
 from concurrent.futures import ThreadPoolExecutor
 from random import Random
 
@@ -13,6 +14,7 @@ from streambus_connect._delta.table import Table
 from streambus_connect._lake.store import Folder
 from streambus_connect._rows.changes import Effect
 from streambus_connect.errors import ConfigError, FatalError, InvalidRecordError
+from tests.connect.commands import connect
 from tests.connect.lake.lakes import WHERE, Lake, batch, encode, ids
 
 TOAST = "__debezium_unavailable_value"
@@ -255,3 +257,48 @@ def test_merge_extends_nested_columns(lake):
 def test_name_that_would_break_every_later_merge_is_invalid(lake):
     with pytest.raises(InvalidRecordError, match="reserves"):
         apply(lake, ("c", {"id": 0, "__delta_rs_source": 1}))
+
+
+@pytest.mark.parametrize("is_nullable", [True, False])
+def test_generated_partition_column_is_computed(lake, tmp_path, is_nullable):
+    twice = pa.field("twice", pa.int64(), is_nullable, {"delta.generationExpression": "n * 2"})
+    schema = pa.schema([("id", pa.int64()), ("n", pa.int64()), twice])
+    DeltaTable.create(lake.root / "t", schema, partition_by="twice")
+    Lake(tmp_path, "delta").write({"id": 1, "n": 1}, {"id": 2, "n": 2}, {"id": 3, "n": 3})
+    apply(lake, ("u", {"id": 1, "n": 5}), ("u", {"id": 2, "n": TOAST}), ("c", {"id": 4, "n": 4}))
+    apply(lake, ("d", {"id": 9}))
+    assert [each["twice"] for each in lake.rows()] == [10, 4, 6, 8]
+
+
+def test_renamed_sink_stops_before_it_repeats_rows(pipeline, tmp_path):
+    lake = Lake(tmp_path, "delta")
+    pipeline.produce("t", encode(ids(3)))
+    (first := pipeline.start(lake.file)).wait_for_records(3)
+    first.stop()
+    pipeline.produce("t", encode(ids(3, 4)))
+    lake.file.write_text(renamed := lake.file.read_text().replace("sinks.out", "sinks.new"))
+    error = pipeline.start(lake.file).wait_for("failed").error
+    assert "the sink out has already written" in connect(pipeline, "check", lake.file, code=8)
+    lake.file.write_text(renamed + error.split("`")[1])
+    pipeline.start(lake.file).wait_for_records(1)
+    assert lake.rows() == ids(4)
+
+
+def test_deleted_table_makes_an_appending_sink_unhealthy(pipeline, tmp_path):
+    lake = Lake(tmp_path, "delta")
+    for number in range(2):
+        shutil.rmtree(lake.root, ignore_errors=True)
+        pipeline.produce("t", encode([{"id": number}]))
+        (running := pipeline.start(lake.file)).wait_for_records(1)
+        assert running.wait_for("running").is_healthy == (number == 0)
+        running.stop()
+
+
+def test_last_change_wins_across_partitions(pipeline, lake):
+    pipeline.admin.create_topic("t", partitions=2)
+    for partition, changes in enumerate([{1: ("c", 0), 4: ("d", 1)}, {2: ("c", 1), 3: ("u", 0)}]):
+        for lsn, (op, key) in changes.items():
+            value = envelope(op, {"id": key, "n": lsn}) | {"source": {"lsn": lsn}}
+            pipeline.produce("t", encode([value]), encode([{"id": key}]), partition=partition)
+    pipeline.start(lake.file).wait_for_records(4)
+    assert lake.rows() == [{"id": 0, "n": 3}]

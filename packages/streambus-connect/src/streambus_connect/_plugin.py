@@ -291,6 +291,10 @@ class Sink(Plugin, ABC):
     def positions(self, partitions: list[TopicPartition]) -> Positions:
         """Read these partitions' positions from the destination, without changing it."""
 
+    def rival_positions(self, partitions: list[TopicPartition]) -> dict[str, Positions]:
+        """The positions of other sinks in this destination, by name, to detect a renamed sink."""
+        return {}
+
     def recover(self, partitions: list[TopicPartition]) -> None:
         """Finish what a crashed writer has committed. A new owner calls it after ``positions``."""
 

@@ -16,10 +16,10 @@ from streambus_connect._config.options import SourceOptions, is_topic_name
 from streambus_connect._plugin import Finding, Position, Sink, Source
 from streambus_connect._runtime.checkpoints import checkpoint_topic, stored_position
 from streambus_connect._runtime.cluster import retained_offsets
-from streambus_connect._runtime.destination import gap_error, verify_positions
+from streambus_connect._runtime.destination import gap_error, refuse_repeats, verify_positions
 from streambus_connect._runtime.progress import group_offsets, input_topics
 from streambus_connect._runtime.record_sink import begun_partitions
-from streambus_connect._runtime.status import STATUS_TOPIC
+from streambus_connect._runtime.status import STATUS_CONFIG, STATUS_TOPIC
 from streambus_connect.errors import ConfigError, GapError, OutageError
 
 if TYPE_CHECKING:
@@ -85,7 +85,7 @@ class _Check:
         with self._step("check --brokers and STREAMBUS_PROFILE"):
             self._topics = {each.name for each in task.admin.list_topics()}
         self._needs("join", task.connector.group)
-        self._writes(STATUS_TOPIC)
+        self._writes_status()
         self._checkpoints()
         if options.dead_letters is not None:
             self._writes(options.dead_letters)
@@ -131,6 +131,20 @@ class _Check:
         if self._topics is not None:
             with self._step():
                 self._task.admin.check_permission(operation, name)
+
+    def _writes_status(self) -> None:
+        """All connectors share the topic, so none should get the right to manage it."""
+        self._needs("write", STATUS_TOPIC)
+        if self._topics is None or STATUS_TOPIC in self._topics:
+            return
+        with self._step():
+            try:
+                self._task.admin.create_topic(STATUS_TOPIC, if_not_exists=True, validate_only=True)
+            except NotAllowedError:
+                config = " ".join(f"-c {name}={value}" for name, value in STATUS_CONFIG.items())
+                command = f"streambus topic create {STATUS_TOPIC} -p 1 {config} --if-not-exists"
+                problem = f"an administrator must create {STATUS_TOPIC}, unless it exists"
+                self._findings.append(Finding(problem, command + self._brokers))
 
     def _writes(self, topic: str, **options: Any) -> None:
         self._needs("write", topic)
@@ -192,7 +206,9 @@ class _Check:
         offsets = group_offsets(task)
         positions = {where: Position(offsets[where]) for where in partitions if where in offsets}
         if isinstance(sink, Sink):
-            positions.update(sink.positions(partitions))
+            positions.update(stored := sink.positions(partitions))
+            with self._step():
+                refuse_repeats(task, sink, partitions - stored.keys())
         elif checkpoint_topic(task.connector.name) in (self._topics or ()):
             begun = begun_partitions(task, partitions)
             for where in partitions:

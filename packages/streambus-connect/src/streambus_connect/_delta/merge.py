@@ -15,6 +15,11 @@ if TYPE_CHECKING:
     from deltalake import CommitProperties, DeltaTable
 
 
+def is_generated(field: Any) -> bool:
+    """Whether the table computes a column from the others."""
+    return b"delta.generationExpression" in (field.metadata or ())
+
+
 def reduce_changes(
     changes: list[Change], key: tuple[str, ...], schema: Any
 ) -> tuple[Any, list[Effect]]:
@@ -72,6 +77,8 @@ def merge_into(
         inserted[column] = updated[column] = f"s.c{index}"
         if name in effects[0].key:
             matches.append(f"t.{column} = s.c{index}")
+        if is_generated(rows.field(index)):
+            continue  # the library computes it again if it is null
         if any(keeps := [not (each.deletes or name in (each.row or ())) for each in effects]):
             source[f"keeps{index}"] = pa.array(keeps)
             updated[column] = f"CASE WHEN s.keeps{index} THEN t.{column} ELSE s.c{index} END"

@@ -5,12 +5,13 @@ from __future__ import annotations
 import re
 import time
 from contextlib import contextmanager
+from itertools import product
 from typing import TYPE_CHECKING, Any
 
 import pyarrow as pa
 from deltalake.exceptions import CommitFailedError, DeltaError
 
-from streambus_connect._delta.merge import reduce_changes
+from streambus_connect._delta.merge import is_generated, reduce_changes
 from streambus_connect._delta.table import Table
 from streambus_connect._lake.settings import DeltaSettings  # noqa: TC001 - the runtime reads it
 from streambus_connect._lake.sink import LakeSink, chunks_of
@@ -75,6 +76,16 @@ class DeltaSink(LakeSink):
                 found |= {each: table.position(each) for each in partitions if each.topic == topic}
         return {where: each for where, each in found.items() if each is not None}
 
+    def rival_positions(self, partitions: list[TopicPartition]) -> dict[str, Positions]:
+        """Find what other sinks have appended. Changes can be applied again without harm."""
+        found: dict[str, dict[TopicPartition, Position]] = {}
+        for topic in {each.topic for each in partitions if self.settings.mode == "append"}:
+            with self._table(topic) as table:
+                for name, where in product(table.other_sinks(), partitions):
+                    if where.topic == topic and (position := table.position(where, name)):
+                        found.setdefault(name, {})[where] = position
+        return dict(found)
+
     def recover(self, partitions: list[TopicPartition]) -> None:
         """Sync the commits of a crashed writer."""
         for topic in {each.topic for each in partitions}:
@@ -121,7 +132,9 @@ class DeltaSink(LakeSink):
 
     def _convert(self, table: Table, batches: list[RecordColumns]) -> tuple[Any, list[Effect]]:
         stored, chunks = table.schema(), chunks_of(batches)
-        schema = self._with_declared(stored)
+        schema = self._with_declared(
+            [x.with_nullable(x.nullable or is_generated(x)) for x in stored]
+        )
         for old, new in zip(stored, schema, strict=False):
             if (old.name, old.type) != (new.name, new.type):
                 problem = f"differs from the table, where {old.name} is {old.type}"

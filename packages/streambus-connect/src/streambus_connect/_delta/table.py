@@ -7,6 +7,7 @@ application ID came after its snapshot. So one snapshot must serve to compare an
 from __future__ import annotations
 
 import json
+import re
 from contextlib import suppress
 from decimal import Decimal
 from typing import TYPE_CHECKING, Any
@@ -17,7 +18,7 @@ from deltalake import CommitProperties, DeltaTable, Schema, Transaction, write_d
 from deltalake.exceptions import CommitFailedError, DeltaError, TableNotFoundError
 
 from streambus_connect._config.options import TASKS_MAX
-from streambus_connect._delta.merge import merge_into
+from streambus_connect._delta.merge import is_generated, merge_into
 from streambus_connect._delta.rewrite import rewrite
 from streambus_connect._lake.columns import retyped
 from streambus_connect._lake.store import Bucket, Folder, sync
@@ -29,6 +30,7 @@ if TYPE_CHECKING:
     from streambus_connect._rows.changes import Effect
 
 _FOLDER_BYTES_MAX = 255
+_SEARCHED_COMMITS_MAX = 100
 
 
 def _check_partitions(name: str, values: Any) -> None:
@@ -70,17 +72,26 @@ class Table:
         """The columns, as an Arrow schema."""
         return pa.schema([] if self._delta is None else self._delta.schema().to_arrow())
 
-    def _ids(self, where: TopicPartition) -> list[str]:
-        prefix = f"streambus/1/{self._sink}/{where.topic}/{where.partition}"
+    def _ids(self, where: TopicPartition, sink: str = "") -> list[str]:
+        prefix = f"streambus/1/{sink or self._sink}/{where.topic}/{where.partition}"
         return [f"{prefix}/offset", f"{prefix}/fingerprint"]
 
-    def position(self, where: TopicPartition) -> Position | None:
-        """A partition's position in the snapshot."""
+    def position(self, where: TopicPartition, sink: str = "") -> Position | None:
+        """A partition's position in the snapshot, for this sink or a named one."""
         if self._delta is not None:
-            offset, fingerprint = map(self._delta.transaction_version, self._ids(where))
+            offset, fingerprint = map(self._delta.transaction_version, self._ids(where, sink))
             if offset is not None:
                 return Position(offset, fingerprint or 0)
         return self._unstored.get(where)
+
+    def other_sinks(self) -> set[str]:
+        """The other sinks that wrote recent commits. The library cannot list transactions."""
+        names = [each for each in self.store.names("_delta_log") if each.endswith(".json")]
+        found: set[str] = set()
+        for name in names[-_SEARCHED_COMMITS_MAX:]:
+            commit = self.store.read(f"_delta_log/{name}").decode()
+            found.update(re.findall(r'"appId":"streambus/1/([^/"]+)/', commit))
+        return found - {self._sink}
 
     def write(self, rows: Any, effects: list[Effect], positions: Positions) -> list[Effect]:
         """Commit rows and positions, or raise `CommitFailedError` if the snapshot is outdated.
@@ -104,6 +115,10 @@ class Table:
         unmatched = merge_into(delta, rows, effects, properties) if effects else []
         if delta.version() == version:
             appended = self.schema().empty_table() if effects else rows
+            generated = [each.name for each in self.schema() if is_generated(each)]
+            appended = appended.drop_columns(  # the library computes only absent columns
+                [name for name in generated if 0 < appended[name].null_count == len(appended)]
+            )
             write_deltalake(delta, appended, mode="append", commit_properties=properties)
         self.sync()
         return unmatched

@@ -2,20 +2,22 @@
 
 from __future__ import annotations
 
+import math
 from typing import TYPE_CHECKING
 
 from streambus_client import dead_letter_forms
 from streambus_client.errors import RecordTooLargeError
+from streambus_connect._config.options import SinkOptions
 from streambus_connect._plugin import Position
 from streambus_connect._runtime.cluster import available_offsets, retained_offsets
 from streambus_connect._runtime.positions import advanced, positions_after, select, verified_offsets
+from streambus_connect._runtime.progress import group_offsets
 from streambus_connect.errors import ConnectError, FatalError, GapError, InvalidRecordError
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping
+    from collections.abc import Collection, Iterable, Mapping
 
     from streambus_client import Producer, Record, RecordColumns, TopicPartition
-    from streambus_connect._config.options import SinkOptions
     from streambus_connect._plugin import Positions, Sink
     from streambus_connect._runtime.task import Task
 
@@ -78,6 +80,36 @@ def initial_positions(
     return positions
 
 
+def refuse_repeats(task: Task, sink: Sink, partitions: Collection[TopicPartition]) -> None:
+    """Raise `FatalError` if partitions without a position were written under another name."""
+    options, committed = task.connector.options, group_offsets(task)
+    assert isinstance(options, SinkOptions)
+    retained = available_offsets(task.admin, *{each.topic for each in partitions})
+    starts = {
+        where: committed.get(where, offsets.start)
+        for where in partitions
+        if (offsets := retained.get(where)) and options.initial_offset(*where) is None
+    }
+    rivals = sink.rival_positions(list(retained)) if starts else {}
+    # After several renames, the last name has come furthest.
+    for name in sorted(rivals, key=lambda x: -sum(each.offset for each in rivals[x].values())):
+        positions = rivals[name]
+        ahead = {x: each for x, each in positions.items() if each.offset > starts.get(x, math.inf)}
+        if not ahead:
+            continue
+        try:
+            verify_positions(task, ahead)
+        except GapError:  # that sink read another topic of this name
+            continue
+        pairs = (f'"{x.topic}".{x.partition} = {each.offset}' for x, each in positions.items())
+        raise FatalError(
+            f"the sink {name} has already written {min(ahead)} to this destination; to continue"
+            f" after it, restore that name or set `initial_position = {{ {', '.join(pairs)} }}`;"
+            f" to write the records again, run `streambus connect reset FILE {task.connector.name}"
+            " --to earliest`"
+        )
+
+
 def _recreated_error(task: Task, where: TopicPartition, position: Position) -> GapError:
     return gap_error(
         task,
@@ -106,6 +138,8 @@ class Destination:
             self.stored.pop(where, None)
             self._unverified.pop(where, None)
         self._unverified |= skipped
+        if unknown := partitions - positions.keys():
+            refuse_repeats(self._task, self._sink, unknown)
         self.stored |= positions
         return positions
 

@@ -11,7 +11,12 @@ import msgspec
 from streambus_client import ClientError
 from streambus_connect._runtime.cluster import ensure_topic
 from streambus_connect._runtime.progress import measure
-from streambus_connect._runtime.status import STATUS_INTERVAL_S, STATUS_TOPIC, describe_snapshot
+from streambus_connect._runtime.status import (
+    STATUS_CONFIG,
+    STATUS_INTERVAL_S,
+    STATUS_TOPIC,
+    describe_snapshot,
+)
 
 if TYPE_CHECKING:
     from threading import Event
@@ -21,7 +26,6 @@ if TYPE_CHECKING:
 _log = logging.getLogger("streambus_connect")
 _CHECK_S = 0.5
 _PROGRESS_S = 2
-_TOPIC_CONFIG = {"cleanup_policy": "compact,delete", "retention_ms": 7 * 86_400_000}
 """Each start of a supervisor adds keys, which retention removes."""
 
 
@@ -67,7 +71,7 @@ def publish(task: Task, ended: Event, has_published: Event) -> None:
                 continue
             published, published_progress, published_at = summary, progress, time.monotonic()
             try:
-                ensure_topic(task.admin, STATUS_TOPIC, partitions=1, config=_TOPIC_CONFIG)
+                ensure_topic(task.admin, STATUS_TOPIC, partitions=1, config=STATUS_CONFIG)
                 key = f"{status.name}/{status.owner}/{status.task}"
                 producer.send(STATUS_TOPIC, msgspec.json.encode(status), key=key)
             except ClientError as error:

@@ -10,6 +10,7 @@ from streambus_connect._config.options import INTERNAL_PREFIX
 from streambus_connect._plugin import Snapshot, TableState  # noqa: TC001 - msgspec resolves them
 
 STATUS_TOPIC = f"{INTERNAL_PREFIX}status"
+STATUS_CONFIG = {"cleanup_policy": "compact,delete", "retention_ms": 7 * 86_400_000}
 STATUS_INTERVAL_S = 10
 LOST_AFTER_S = 3 * STATUS_INTERVAL_S
 
