@@ -4,6 +4,7 @@ from streambus_broker import EmbeddedBroker
 from streambus_client import TopicPartition
 from tests.connect.events import SINK, Events, numbers
 from tests.connect.pipeline import Pipeline
+from tests.connect.test_sink_runtime import ORDERED
 from tests.support.waiting import wait_until
 
 
@@ -31,3 +32,30 @@ def test_a_restarted_sink_does_not_wait_for_an_offline_partition(tmp_path):
             running.wait_for_records(2)
             running.stop()
     assert sorted(events.values()) == numbers(4)
+
+
+def test_an_offline_partition_pauses_only_its_own_merged_topic(tmp_path):
+    events = Events(tmp_path)
+    with EmbeddedBroker() as first, Pipeline(first, tmp_path) as pipeline:
+        admin, sink = pipeline.admin, pipeline.sink(type=ORDERED, path=events.path, topics=["t*"])
+        for topic in ("t", "two"):
+            admin.create_topic(topic, partitions=2, replication_factor=1)
+        pipeline.produce("two", [b"0"], partition=1)
+        (running := pipeline.start(sink)).wait_for_records(1)
+        running.stop()
+        pipeline.produce("two", [b"2"], partition=1)
+        second = {"node_id": 2, "join": first.address, "data_dir": str(tmp_path / "second")}
+        with EmbeddedBroker(**second):
+            wait_until(lambda: len(first.broker.node.state.live_brokers) == 2)
+            admin.reassign({TopicPartition("two", 1): (2,)})
+            wait_until(lambda: admin.describe_topic("two").partitions[1].replicas == (2,))
+        wait_until(lambda: first.broker.node.state.topics["two"].partitions[1].leader < 0)
+        pipeline.produce("two", [b"3"], partition=0)
+        pipeline.produce("t", [b"1"])
+        (running := pipeline.start(sink)).wait_for_records(1)
+        assert running.wait(lambda: running.status.tables)[0].reason == "partition_unavailable"
+        with EmbeddedBroker(**second):
+            running.wait_for_records(3)
+            running.wait(lambda: running.status.is_healthy)
+            running.stop()
+    assert events.values() == numbers(4)

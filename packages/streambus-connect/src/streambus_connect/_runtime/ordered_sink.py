@@ -12,7 +12,7 @@ import time
 from typing import TYPE_CHECKING
 
 from streambus_client import TopicPartition, decode_payloads
-from streambus_connect._runtime.cluster import retained_offsets
+from streambus_connect._runtime.cluster import available_offsets
 from streambus_connect._runtime.order import Merger, Stamp, envelope_stamps, record_stamps
 from streambus_connect._runtime.progress import group_partitions
 from streambus_connect._runtime.sink import Attempt, size_bytes
@@ -44,7 +44,7 @@ class OrderedAttempt(Attempt):
         super().__init__(task, options, sink, producer)
         self._sink = sink
         self._mergers: dict[str, Merger] = {}  # of the topics with waiting records
-        self._ends: dict[str, dict[TopicPartition, range]] = {}  # since the topic's last batch
+        self._ends: dict[str, dict[TopicPartition, range | None]] = {}  # since the last batch
         self._received: dict[TopicPartition, int] = {}  # the offset after the last batch
         self._paused: set[TopicPartition] = set()
         self._unmerged_bytes = 0
@@ -57,13 +57,14 @@ class OrderedAttempt(Attempt):
 
     def run(self) -> None:
         """Run until the task is stopped, or an error ends the attempt."""
+        self._task.blocked_topics = set()
         with self._reader:
             super().run()
 
     def _on_assigned(self, partitions: list[TopicPartition]) -> None:
         wanted = [each for each in partitions if self._options.reads(each.topic)]
         owned = [each.topic for each in wanted if each.partition == 0]
-        starts = self._extend(retained_offsets(self._task.admin, *owned))
+        starts = self._extend(available_offsets(self._task.admin, *owned))
         self._seek_group(starts | self._stored([x for x in wanted if x.topic not in owned]))
         self._consumer.pause()
         self._survey_at = 0
@@ -73,6 +74,7 @@ class OrderedAttempt(Attempt):
         super()._on_revoked([each for each in self._read if each.topic in topics])
         for topic in topics:
             self._mergers.pop(topic, None)
+        self._task.blocked_topics = self._task.blocked_topics - topics
         self._paused.intersection_update(self._read)
         self._reader.assign(self._read)
 
@@ -128,14 +130,18 @@ class OrderedAttempt(Attempt):
     def _merge(self) -> None:
         """Move the records whose turn has come to the buffer."""
         for topic in self._mergers.keys() - self._ends.keys():
-            self._ends[topic] = retained_offsets(self._task.admin, topic)
+            self._ends[topic] = available_offsets(self._task.admin, topic)
             self._extend(self._ends[topic])
         offsets = self._reader.positions()
         limit_bytes = max(_PARTITION_BYTES_MAX, _WAITING_BYTES_MAX // len(self._read))
         full: set[TopicPartition] = set()
         for topic, merger in list(self._mergers.items()):
             ends, before = self._ends[topic], merger.sizes_bytes()
-            behind = [each.partition for each in ends if offsets.get(each, 0) < ends[each].stop]
+            behind = [
+                x.partition
+                for x, end in ends.items()
+                if end is None or offsets.get(x, 0) < end.stop
+            ]
             batches, left = merger.release(behind), merger.sizes_bytes()
             if batches:
                 self._add(batches, sum(before.values()) - sum(left.values()))
@@ -145,11 +151,13 @@ class OrderedAttempt(Attempt):
         for where in full ^ self._paused:
             (self._reader.pause if where in full else self._reader.resume)(where)
         self._paused, self._unmerged_bytes, self._merge_at = full, 0, math.inf
+        self._task.blocked_topics = {x for x in self._mergers if None in self._ends[x].values()}
         if self._mergers:
             self._schedule_merge()
 
     def _survey(self) -> None:
         """Find partitions that were added, and commit the progress of other topics' owners."""
+        self._ends.clear()  # an unavailable partition may have returned
         self._extend(
             TopicPartition(topic.name, partition)
             for topic in self._task.admin.list_topics()

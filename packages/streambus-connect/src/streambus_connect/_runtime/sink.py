@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 from streambus_client import TopicPartition
 from streambus_client.errors import PartitionLostError
 from streambus_connect._plugin import Position
-from streambus_connect._runtime.cluster import retained_offsets
+from streambus_connect._runtime.cluster import available_offsets, retained_offsets
 from streambus_connect._runtime.coverage import Coverage, Entry, resume
 from streambus_connect._runtime.destination import Destination, gap_error, initial_positions
 from streambus_connect._runtime.positions import advanced, positions_after
@@ -106,7 +106,9 @@ class Attempt:
         task, entries = self._task, {}
         starts = dict(initial_positions(task, self._options, partitions))
         committed = self._consumer.committed()
-        retained = retained_offsets(task.admin, *{each.topic for each in partitions})
+        available = available_offsets(task.admin, *{each.topic for each in partitions})
+        retained = {where: each for where, each in available.items() if each is not None}
+        retained |= retained_offsets(task.admin, *{x.topic for x in partitions - retained.keys()})
         for where in partitions:
             entry, earliest = self._coverage.entries.get(where), retained.get(where, range(0)).start
             offset = starts[where].offset if where in starts else committed.get(where, earliest)

@@ -48,6 +48,7 @@ class Task:
         failures: The failures since the task was last healthy.
         has_checkpoint: Whether a source has seen a checkpoint, whose loss would be a gap.
         refusals: The dead letters of each topic since a sink last delivered one of its records.
+        blocked_topics: The topics whose records wait for an unavailable partition.
         arguments: Replaces ``FILE`` in the commands that messages suggest.
         active_at: When the task last showed that it is not blocked, on the monotonic clock.
         stalled_after_s: The time after ``active_at`` from which the task reports a stall.
@@ -71,6 +72,7 @@ class Task:
         self.failures = 0
         self.has_checkpoint = False
         self.refusals: Counter[str] = Counter()
+        self.blocked_topics: set[str] = set()
         self.arguments = "FILE"
         self.active_at, self.stalled_after_s = time.monotonic(), math.inf
 
@@ -132,6 +134,10 @@ class Task:
 
     def _table_states(self) -> Iterator[TableState]:
         yield from self.context.tables
+        for topic in sorted(self.blocked_topics):
+            problem = f"an unavailable partition of {topic} may hold earlier changes"
+            remedy = f"start its brokers, which `streambus topic describe {topic}` lists"
+            yield TableState(topic, "paused", "partition_unavailable", problem, remedy)
         group, letters = self.connector.group, self.connector.options.dead_letters
         for topic, count in dict(self.refusals).items():
             if count >= _REFUSALS_MAX:
