@@ -15,8 +15,10 @@ from streambus_broker import EmbeddedBroker
 from streambus_broker.config.processes import process_node_id
 from streambus_broker.demo.server import BrokerDiedError
 from streambus_broker.errors import DataDirectoryError
+from streambus_broker.log.keys import ALL_PARTITIONS, repaired_key
 from streambus_broker.quorum.bootstrap import JoinError
 from streambus_client import Admin, Producer, Security
+from streambus_storage import LSMTree
 from tests.broker.processes.service import (
     PARTITIONS,
     Service,
@@ -184,6 +186,51 @@ def test_records_survive_a_missing_folder_and_recovery(service):
     service.start("--join", f"127.0.0.1:{int(service.address.split(':')[1]) + 1}")
     service.wait_settled(2)
     assert read_all(service.address, PARTITIONS // 2) == kept
+
+
+def fill_two_processes(service):
+    service.start("--processes", 2)
+    with Admin(service.address) as admin, Producer(service.address) as producer:
+        create_topic(admin, brokers=2)
+        for partition in range(PARTITIONS):
+            producer.send("t", b"kept", partition=partition)
+
+
+def test_an_empty_folder_gives_up_records_only_on_request(service):
+    def wait_for_refusal():
+        wait_until(lambda: "processes/1/START_EMPTY" in service.get("/health")[1], pause_s=0.2)
+        assert not list(folder.iterdir())
+
+    fill_two_processes(service)
+    assert service.stop() == 0
+    folder = service.data / "processes/1"
+    moved = folder.rename(service.folder / "moved")
+    folder.mkdir()
+    service.start()
+    wait_for_refusal()
+    assert service.stop() == 0
+    moved.replace(folder)
+    service.start()
+    assert read_all(service.address, PARTITIONS) == [[b"kept"]] * PARTITIONS
+
+    service.signal(1, signal.SIGSTOP)  # the disk disappears while the service runs
+    folder.rename(moved)
+    folder.mkdir()
+    service.signal(1, signal.SIGKILL)
+    wait_for_refusal()
+    (folder / "START_EMPTY").touch()
+    wait_until(lambda: any("another data directory" in e["event"] for e in service.log()))
+    assert not (folder / "START_EMPTY").exists()
+
+
+def test_the_only_host_resumes_after_a_repair(service):
+    fill_two_processes(service)
+    assert service.stop() == 0
+    for tree in (service.data / "data", service.data / "processes/1/data"):
+        with LSMTree.open(str(tree)) as data:
+            data.put(repaired_key(ALL_PARTITIONS), b"", sync=True)  # as the start after a repair
+    service.start()
+    assert read_all(service.address, PARTITIONS) == [[b"kept"]] * PARTITIONS
 
 
 def test_planned_stops_are_clean_and_quiet_under_any_init_system(service):

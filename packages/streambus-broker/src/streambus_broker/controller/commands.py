@@ -124,7 +124,7 @@ class RegisterBroker:
         unknown_id_max: The highest partition id in the broker's data directory if the metadata has
             no record of allocating that id, which indicates lost metadata; otherwise 0.
         repaired_ends: (partition id, end offset) of each log that was repaired. Sent only in a
-            single-broker cluster.
+            cluster with one host.
         listeners: The advertised listeners: see `BrokerRecord`.
         host_id: The machine that the broker shares with others, if any.
     """

@@ -25,6 +25,7 @@ from streambus_storage import StorageError
 if TYPE_CHECKING:
     from streambus_broker.controller.commands import RegisterBroker
     from streambus_broker.partitions.node import Node
+    from streambus_broker.partitions.replica import Replica
     from streambus_broker.quorum.metadata import MetadataQuorum
 
 
@@ -57,17 +58,17 @@ async def add_recovery_info(
     if node.is_caught_up:
         return command  # the same process registers again
     node.repaired.expand(node.replicas)
-    if not is_only_member and level >= Feature.LOSS_REPORTS.level and _has_lost_records(node):
+    keeps_logs = is_only_member or _is_repair_on_only_host(node)
+    if not keeps_logs and level >= Feature.LOSS_REPORTS.level and _has_lost_records(node):
         command = replace(command, is_older_copy=True)
     elif level == Feature.LOSS_REPORTS.level:
         command = replace(command, short_logs=await _compare_own_logs(node, quorum))
     if level < Feature.LOG_COMPARISON.level:
         return command
-    if is_only_member:
-        repaired = sorted(node.repaired.ids & node.replicas.keys())
+    if keeps_logs:
         ends = tuple(
             (log.partition_id, max(log.next_offset, log.remote.end_offset if log.remote else 0))
-            for log in (node.replicas[each].stored.log for each in repaired)
+            for log in (each.stored.log for each in _repaired_in_sync(node))
         )
         command = replace(command, repaired_ends=ends)
     elif node.config.node_id in node.state.brokers and _has_crashed(node):
@@ -150,6 +151,19 @@ def _has_crashed(node: Node) -> bool:
 
 def _has_lost_records(node: Node) -> bool:
     """Whether the data directory is an outdated copy, or has a repaired log still in an ISR."""
-    repaired = (node.replicas[each] for each in node.repaired.ids & node.replicas.keys())
-    local_id = node.config.node_id
-    return node.stamps.is_older_copy or any(local_id in each.record.in_sync for each in repaired)
+    return node.stamps.is_older_copy or bool(_repaired_in_sync(node))
+
+
+def _repaired_in_sync(node: Node) -> list[Replica]:
+    repaired = (node.replicas[each] for each in sorted(node.repaired.ids & node.replicas.keys()))
+    return [each for each in repaired if node.config.node_id in each.record.in_sync]
+
+
+def _is_repair_on_only_host(node: Node) -> bool:
+    """Whether a process of the cluster's only host was repaired, and no sibling has its logs."""
+    state = node.state
+    return (
+        state.cluster.level >= Feature.FAILURE_DOMAINS.level
+        and len(set(map(state.owner, state.brokers))) == 1
+        and {len(each.record.in_sync) for each in _repaired_in_sync(node)} == {1}
+    )

@@ -1,7 +1,7 @@
 """The part of a data directory that belongs to the processes after the first.
 
 ``processes/1``, ``processes/2``, ... are ordinary data directories. The supervisor runs every one
-that exists, whatever the settings say. ``processes/layout.json`` holds the requested count, and
+with data, whatever the settings say. ``processes/layout.json`` holds the requested count, and
 whether the replicas were spread for it. Each change is one rename, so it is atomic in a crash.
 """
 
@@ -19,6 +19,8 @@ from streambus_broker.config.processes import FOLDER, PROCESSES_MAX
 from streambus_broker.errors import StoredStateError
 from streambus_storage import RealFileSystem
 
+START_EMPTY = "START_EMPTY"
+"""The file with which an operator lets a process start without its former records."""
 _FORMAT_VERSION = 1
 
 
@@ -45,7 +47,17 @@ class Layout:
 
     def used_directories(self) -> list[str]:
         """The data directories in which a process has stored anything."""
-        return [str(e) for e in self.directories().values() if os.path.exists(e / "meta/CURRENT")]
+        return [str(path) for index, path in self.directories().items() if self.has_data(index)]
+
+    def has_data(self, index: int) -> bool:
+        """Whether a process has stored anything. A folder without data may be an unmounted disk."""
+        return os.path.exists((self._folder / str(index) if index else self._root) / "meta/CURRENT")
+
+    def take_start_empty(self, index: int) -> bool:
+        """Whether a process's folder has `START_EMPTY`; deletes it, so that it counts only once."""
+        if is_marked := os.path.exists(marker := self._folder / str(index) / START_EMPTY):
+            marker.unlink()
+        return is_marked
 
     def has_lost_first(self) -> bool:
         """Whether other processes have data, and process 0 has none."""

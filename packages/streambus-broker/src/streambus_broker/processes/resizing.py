@@ -14,10 +14,10 @@ from streambus_broker.config.features import Feature
 from streambus_broker.config.processes import FOLDER, process_node_id
 from streambus_broker.controller import commands as c
 from streambus_broker.controller import state_machine
-from streambus_broker.controller.broker_replacement import hosted_partitions
 from streambus_broker.controller.brokers import NO_BROKER
 from streambus_broker.controller.reassignment import target_replicas
 from streambus_broker.errors import RefusedError, UncertainError
+from streambus_broker.processes.layout import START_EMPTY
 from streambus_broker.processes.spreading import spread
 
 if TYPE_CHECKING:
@@ -45,8 +45,11 @@ class Resizer:
     async def _is_current(self) -> bool:
         return self._node.registration is not None and await self._quorum.catch_up(_CATCH_UP_S)
 
-    async def growth_obstacle(self, indexes: list[int]) -> str | None:
-        """Why these new processes must not join; empty if they may, None if it is not known yet."""
+    async def growth_obstacle(self, indexes: list[int], is_new_directory: bool) -> str | None:
+        """Why these new processes must not join; empty if they may, None if it is not known yet.
+
+        A host whose whole data directory is new replaces a lost disk, as a single broker would.
+        """
         if not await self._is_current():
             return None
         state = self._node.state
@@ -58,17 +61,22 @@ class Resizer:
             return None
         if me.replaced_by != NO_BROKER:
             return "this broker is being replaced"
-        is_only_host = set(map(state.owner, state.brokers)) == {me.broker_id}
+        records = [each for topic in state.topics.values() for each in topic.partitions]
         for index in indexes:
             if (other := state.brokers.get(self._id(index))) is None:
                 if me.maintenance:  # a new broker would get leaderships and replicas
                     return "more processes start when this host's maintenance ends"
                 continue
             # An empty process would leave the in-sync sets, and the restored folder stay out.
-            if is_only_host and any(hosted_partitions(state, other.broker_id)):
+            if not is_new_directory and any(
+                set(map(state.owner, each.in_sync)) <= {me.broker_id}
+                for each in records
+                if other.broker_id in each.replicas
+            ):
                 return (
-                    f"{FOLDER}/{index} is missing, and no other host has its records: restore the"
-                    " folder, or create it empty to give them up; then restart the service"
+                    f"{FOLDER}/{index} is missing or empty, and no other host has all its records:"
+                    " mount or restore the folder, and restart the service; to give the records up,"
+                    f" create the file {FOLDER}/{index}/{START_EMPTY}"
                 )
             if other.host_id != me.host_id:
                 return f"node id {other.broker_id} belongs to another host; remove that broker"

@@ -5,8 +5,10 @@ Rules:
 - Process 0 starts first. It locks the data directory, so nothing is written before it listens. It
   stops last, because it may be the only voter. If only the others have data, they start with it,
   so that it can join them.
-- Every process that has a folder runs, until the cluster has removed it. Its folder is deleted only
+- Every process that has data runs, until the cluster has removed it. Its folder is deleted only
   if both the process itself and process 0 report the removal.
+- A process whose folder is missing or empty starts only if process 0 confirms that no records
+  depend on it, or if the operator gives them up.
 - A process that ends is started again, with a growing pause while it keeps failing.
 - The supervisor keeps the HTTP port open, and one process serves it until that process ends.
   Connections then wait in the backlog for the next one.
@@ -81,8 +83,10 @@ class Supervisor:
         self._layout = Layout(config.data_dir)
         self._stored = self._layout.read()
         self._count = count or self._stored.processes
-        self._existing = set(self._layout.directories())
-        self._unstarted = set(range(self._count)) - self._existing
+        folders = self._layout.directories()
+        self._existing = {0, *filter(self._layout.has_data, folders)}
+        self._unstarted = {*range(self._count), *folders} - self._existing
+        self._is_new_directory = not self._layout.used_directories()
         self._children: dict[int, Child] = {}
         self._tasks: set[asyncio.Task[None]] = set()
         self._http: socket.socket | None = None
@@ -197,7 +201,15 @@ class Supervisor:
 
     async def _keep_running(self, child: Child) -> None:
         loop, pause_s = asyncio.get_running_loop(), _PAUSE_S_MIN
+        had_data = False
         while not (self._ending.is_set() or child.is_removed):
+            if self._layout.has_data(child.index):
+                had_data = True
+            elif child.index and (had_data or child.start is not None):
+                del self._children[child.index]
+                self._existing.remove(child.index)
+                self._unstarted.add(child.index)
+                return
             settings, first = process_settings(self._config, child.index), self._children[0]
             if child is not first and first.start is not None:
                 settings |= first.start.shared
@@ -251,17 +263,23 @@ class Supervisor:
     async def _step(self) -> str:
         """Take the next step; return the remaining work, or ""."""
         first = self._children[0]
+        for index in sorted(self._unstarted):
+            if self._layout.take_start_empty(index):
+                self._launch(index)
         self._obstacle = self._obstacle if self._unstarted else ""
         await self._discard_removed()
         if self._unstarted:
             new = sorted(self._unstarted)
-            obstacle = await first.call(_CALL_TIMEOUT_S, "growth_obstacle", new)
+            obstacle = await first.call(
+                _CALL_TIMEOUT_S, "growth_obstacle", new, self._is_new_directory
+            )
             self._obstacle = obstacle or ""
             if obstacle != "":
                 return self._obstacle or "waiting for the cluster's controller"
             await self._store(is_reached=False)
             for index in new:
                 self._launch(index)
+            self._is_new_directory = False
         kept = sorted(index for index in self._children if index < self._count)
         has_surplus = len(kept) < len(self._children)
         if self._stored == Target(self._count, is_reached=True) and not has_surplus:
