@@ -14,10 +14,11 @@ from typing import TYPE_CHECKING
 import pytest
 
 from streambus_broker import BrokerConfig, EmbeddedBroker
-from streambus_client import Admin, Consumer, Producer
+from streambus_client import Admin, Consumer, Producer, TopicPartition
 from streambus_client._cli._record_reader import batches_until
 from streambus_client.errors import TopicNotFoundError
 from tests.support.command_line import TIMEOUT_S, Done, end, start, streambus
+from tests.support.waiting import wait_until
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -331,3 +332,21 @@ def test_reading_to_the_end_fails_when_the_topic_is_purged_meanwhile(
         streambus("produce", topic, address=address, data=b"new\n" * new_records)
         with pytest.raises(TopicNotFoundError, match="before it was read to its end"):
             list(batches)
+
+
+def test_an_offline_partition_delays_no_other() -> None:
+    with EmbeddedBroker() as first, Admin(first.address) as admin:
+        state = first.broker.node.state
+        admin.create_topic("t", partitions=2, replication_factor=1)
+        with Producer(first.address) as producer:
+            producer.send("t", b"x", partition=0)
+        with EmbeddedBroker(node_id=2, join=first.address):
+            wait_until(lambda: len(state.live_brokers) == 2)
+            admin.reassign({TopicPartition("t", 1): (2,)})
+            wait_until(lambda: admin.describe_topic("t").partitions[1].replicas == (2,))
+        wait_until(lambda: state.topics["t"].partitions[1].leader < 0)
+        command = ("consume", "t", "--brokers", first.address)
+        for place in ("--from-beginning", "--tail=1"):
+            assert lines(streambus(*command, place, "--count=1")) == ["x"]
+        incomplete = streambus(*command, "--exit", "--timeout=5")
+        assert (bool(incomplete.returncode), incomplete.stdout) == (True, b"x\n")
