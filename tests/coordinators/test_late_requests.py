@@ -10,7 +10,6 @@ from streambus_broker.testing import SimulatedCluster
 from streambus_client import AsyncAdmin, AsyncConsumer, AsyncProducer, TopicPartition
 from streambus_protocol import ApiKey
 from streambus_protocol.kafka import KafkaErrorCode as Code
-from streambus_protocol.kafka.messages import offset_commit
 from streambus_protocol.kafka.messages.consumer_group_heartbeat import ConsumerGroupHeartbeatRequest
 from tests.support.classic_groups import commit, connect, fetch, join
 from tests.support.late import carries
@@ -74,13 +73,17 @@ def test_a_kafka_member_must_repeat_a_commit_on_an_older_connection(connections)
     wait_until(lambda: commit(old, 11, member) == 0)
 
 
+def test_a_standalone_commit_that_was_repeated_is_refused(connections):
+    old, new = connections
+    assert (commit(old, 0), commit(new, 1), commit(new, 10)) == (0, 0, 0)
+    assert commit(old, 1) == Code.COORDINATOR_LOAD_IN_PROGRESS
+    assert fetch(new)[1][1] == 10
+
+
 def test_a_standalone_commit_on_an_older_connection_that_stays_open_is_stored(connections):
     old, new = connections
     assert commit(new, 10) == 0
-    rows = (offset_commit.OffsetCommitRequestPartition(1, 1),)
-    topics = (offset_commit.OffsetCommitRequestTopic("t", partitions=rows),)
-    old.send(offset_commit.OffsetCommitRequest("g", topics=topics), 8)
-    assert old.receive().topics[0].partitions[0].error_code == 0
+    assert commit(old, 1) == 0
     assert fetch(new)[1][1] == 1
 
 

@@ -49,6 +49,8 @@ class TransactionInput:
         TransactionStateError: the consumer takes part in another transaction, or has workers.
     """
 
+    _has_polled: bool
+    _overtaken: Claim | None
     redelivers = True
     """Whether records of an aborted transaction are redelivered, so no error is needed."""
 
@@ -86,7 +88,7 @@ class TransactionInput:
     def _init_state(self, group: GroupCore, spans: list[Span]) -> None:
         self._group = group
         self._spans = spans
-        self._overtaken: Claim | None = None
+        self._overtaken = None
         self._stored: dict[Claim, Committable] = {}
         self._blocks_commits = self._has_polled = False
 

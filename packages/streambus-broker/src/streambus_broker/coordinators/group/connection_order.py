@@ -43,6 +43,10 @@ class ConnectionOrder:
         self._now_s = now_s
         self._senders: OrderedDict[int, _Sender] = OrderedDict()  # by hash: names can be long
 
+    def __contains__(self, sender: Hashable) -> bool:
+        """Whether a request of this sender is recorded."""
+        return hash(sender) in self._senders
+
     def doubt_s(self, sender: Hashable, connection: int, period_s: float = _CLOSE_WAIT_S) -> float:
         """Record a request; return how much of ``period_s`` it is still in doubt, or 0."""
         now_s, senders, key = self._now_s(), self._senders, hash(sender)

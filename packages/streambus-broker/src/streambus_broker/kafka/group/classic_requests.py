@@ -100,9 +100,11 @@ class DirectHandler(Translation):
             lambda problem: deferred.respond(response if problem is None else failed)
         )
 
-    def check_order(self, call: Any, sender: str) -> None:
+    def refuse_if_late(self, call: Any, sender: str) -> None:
         """Raise `RefusedError` if the sender may have repeated this request elsewhere."""
-        self.groups.order.check((type(self), self.request.group_id, sender), call.connection.number)
+        self.groups.order.check(
+            (type(self).__name__, self.request.group_id, sender), call.connection.number
+        )
 
     def may(self, operation: str, kind: str, name: str) -> bool:
         """Whether the caller may perform an operation on a resource."""
@@ -150,7 +152,7 @@ class JoinGroup(DirectHandler):
         request, groups = self.request, self.groups
         group = groups.maybe_downgrade(groups.get_group(request.group_id))
         if request.group_instance_id and not request.member_id:  # it would fence its own retry
-            self.check_order(call, request.group_instance_id)
+            self.refuse_if_late(call, request.group_instance_id)
         self.log_reason("a member joins", request.member_id, request.reason)
         rebalance_ms = request.rebalance_timeout_ms
         if self.version < _REBALANCE_TIMEOUT_VERSION:

@@ -111,7 +111,7 @@ class ConsumerHeartbeat(DirectHandler):
         self._member_id = request.member_id or self.groups.new_member_id(call.client_id)
         if problem := self._validate_member(group):
             return self.error_response(KafkaErrorCode(problem))
-        self.check_order(call, self._member_id)
+        self.refuse_if_late(call, self._member_id)
         if epoch == JOIN_EPOCH:
             group = self._group = self.groups.upgrade(group)
             previous_id = mixed.static_member_id(group.stored, request.instance_id)

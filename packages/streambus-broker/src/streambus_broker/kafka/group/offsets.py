@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import re
 from functools import partial
 from typing import TYPE_CHECKING, Any
@@ -159,18 +160,23 @@ class OffsetCommit(DirectHandler):
         """Refuse a member's commit that may be late; return how long any other such commit waits.
 
         Senders without a member id cannot be told apart, and some tools do not retry. So their
-        commit is dropped only if its connection closes. A retry begins with the same partition.
+        commit is refused only if a newer connection began with the same one, as a retry does.
+        Otherwise it is dropped if its connection closes.
         """
         request = self.request
         if request.member_id in group.classic.members or request.member_id in group.stored.members:
-            self.check_order(call, request.member_id)
+            self.refuse_if_late(call, request.member_id)
         elif request.generation_id_or_member_epoch < 0:
             known = self.groups.coordinators.catalogue().topics
             for topic in request.topics[:1]:
                 number = topic.partitions[0].partition_index if topic.partitions else -1
                 if 0 <= number < len(known.get(topic.name, ())):
                     sender = group.name, topic.name, number
-                    return self.groups.order.doubt_s(sender, call.connection.number)
+                    order, connection = self.groups.order, call.connection
+                    commit = sender, call.client_id, topic.partitions[0].committed_offset
+                    if connection.commit_checked_s == -math.inf or commit in order:
+                        order.check(commit, connection.number)
+                    return order.doubt_s(sender, connection.number)
         return 0.0
 
     def _store(self, call: Any, group: KafkaGroup) -> tuple[list[int], bool]:
