@@ -13,6 +13,7 @@ from streambus_client._aio._signal import Signal
 from streambus_client._aio._tasks import BackgroundTasks
 from streambus_client._aio._worker_pool import AsyncWorkerPool
 from streambus_client._group.failure_log import log_unfinished
+from streambus_client._group.hazards import reset_output
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable
@@ -45,6 +46,7 @@ class AsyncWorkerLoops(AsyncWorkerPool):
 
     async def _run_worker(self) -> None:
         self._callers.add(caller_id())
+        reset_output()
         group, workers, clock = self._group, self.workers, self._group.session.clock
         yield_at = 0.0
         while not workers.stopping:

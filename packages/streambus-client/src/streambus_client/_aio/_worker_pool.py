@@ -8,6 +8,7 @@ from streambus_client._aio._primitives import IS_ASYNC, caller_id, checkpoint_if
 from streambus_client._arguments import check_result
 from streambus_client._group.core import HANDLING
 from streambus_client._group.failure_log import log_verdict, logging_callback_errors
+from streambus_client._group.hazards import reset_output
 from streambus_client._group.retries import ATTEMPT
 from streambus_client._group.workers import Action
 from streambus_client.errors import DecodeError
@@ -73,6 +74,7 @@ class AsyncWorkerPool:
         if (transform := self.workers.transform) is not None:
             HANDLING.set(None)  # only the transaction may commit the record
             outcome: bool | Exception = await transform(task, argument)
+            self._group.hazards.check_output()
             return (
                 outcome
                 if isinstance(outcome, bool)
@@ -82,8 +84,12 @@ class AsyncWorkerPool:
             result = self._handle(argument)
             if result is not None:
                 result = await resolve(result)
+            if not self._group.options.manual:
+                self._group.hazards.check_output(may_raise=True)
         except Exception as error:  # noqa: BLE001 - user code may raise anything
-            return await self._on_failure(task, argument, error)
+            is_finished = await self._on_failure(task, argument, error)
+            reset_output()
+            return is_finished
         if result is not None:
             self._group.hazards.on_result(result)
         return True

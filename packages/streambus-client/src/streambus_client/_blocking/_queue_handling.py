@@ -20,10 +20,9 @@ from streambus_client._group.failure_log import (
     log_verdict,
     logging_callback_errors,
 )
-from streambus_client._group.hazards import Hazard
+from streambus_client._group.hazards import Hazard, reset_output
 from streambus_client._group.retries import ATTEMPT
 from streambus_client._group.workers import Action
-from streambus_client._producer.outcome import LAST_SUBMITTED
 from streambus_client._queue.tasks import ACCEPT, CURRENT_TASK, RETURN
 from streambus_client._typed.reader import TypedReader
 from streambus_client._types import Record
@@ -198,7 +197,7 @@ class HandlingClient(QueueClient, TypedReader):
         core, lock, clock = self._core, self._network.lock, self._session.clock
         signal, task = self._new_signal(), None
         ATTEMPT.set(1)  # Python caches the lookup of a context variable only if it is set
-        LAST_SUBMITTED.set(None)
+        reset_output()
         try:
             while True:
                 if not lock.acquire(False):
@@ -237,12 +236,13 @@ class HandlingClient(QueueClient, TypedReader):
             return
         try:
             result = options.handler(records.copy() if options.batch_size else records[0])
+            self._core.hazards.check_output(may_raise=True)
         except Exception as error:  # noqa: BLE001 - user code may raise anything
             action = self._on_failure(run, task, error, records)
+            reset_output()
         else:
             if result is not None:
                 self._core.hazards.on_result(result, Hazard.FUTURE_ACCEPTED)
-            self._core.hazards.check_output()
             run.ambiguous.success_began_at = now
             return
         if action is Action.SPLIT:

@@ -14,6 +14,7 @@ from streambus_client._blocking._primitives import acquire_contended, caller_id
 from streambus_client._blocking._worker_pool import WorkerPool
 from streambus_client._clock import monotonic
 from streambus_client._group.failure_log import log_unfinished
+from streambus_client._group.hazards import reset_output
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -72,6 +73,7 @@ class WorkerLoops(WorkerPool):
 
     def _run_worker(self, number: int, feeder: Wakeup) -> None:
         self._callers.add(caller_id())
+        reset_output()
         group, workers, lock = self._group, self.workers, self._lock
         tasks, handled = self._tasks, False
         while True:

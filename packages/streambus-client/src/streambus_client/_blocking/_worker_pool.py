@@ -14,6 +14,7 @@ from streambus_client._blocking._primitives import (
 )
 from streambus_client._group.core import HANDLING
 from streambus_client._group.failure_log import log_verdict, logging_callback_errors
+from streambus_client._group.hazards import reset_output
 from streambus_client._group.retries import ATTEMPT
 from streambus_client._group.workers import Action
 from streambus_client.errors import DecodeError
@@ -79,6 +80,7 @@ class WorkerPool:
         if (transform := self.workers.transform) is not None:
             HANDLING.set(None)  # only the transaction may commit the record
             outcome: bool | Exception = transform(task, argument)
+            self._group.hazards.check_output()
             return (
                 outcome if isinstance(outcome, bool) else self._on_failure(task, argument, outcome)
             )
@@ -86,8 +88,12 @@ class WorkerPool:
             result = self._handle(argument)
             if result is not None:
                 result = resolve(result)
+            if not self._group.options.manual:
+                self._group.hazards.check_output(may_raise=True)
         except Exception as error:  # noqa: BLE001 - user code may raise anything
-            return self._on_failure(task, argument, error)
+            is_finished = self._on_failure(task, argument, error)
+            reset_output()
+            return is_finished
         if result is not None:
             self._group.hazards.on_result(result)
         return True

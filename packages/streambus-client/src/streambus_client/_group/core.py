@@ -748,7 +748,6 @@ class GroupCore:
             return
         workers.finished(task)
         if not self.options.manual:
-            self.hazards.check_output()
             last = offset if task.batch is None else task.batch[-1].offset
             claim.progress.mark_done(offset, last + 1)
             return

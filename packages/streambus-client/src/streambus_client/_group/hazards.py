@@ -10,7 +10,7 @@ from enum import Enum
 from typing import TYPE_CHECKING, Protocol
 
 from streambus_client._arguments import check_result
-from streambus_client._producer.outcome import LAST_SUBMITTED
+from streambus_client._producer.outcome import LOST_OUTPUT, OUTPUT, Output
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -121,12 +121,25 @@ class Hazards:
         if not self._manual and hasattr(kind, "done") and hasattr(kind, "result"):
             self.report(on_future)
 
-    def check_output(self) -> None:
-        """When the caller finishes a record, warn if it still has output in a producer's buffer."""
-        if (reference := LAST_SUBMITTED.get()) is not None:
-            LAST_SUBMITTED.set(None)
-            if (outcome := reference()) is not None and not outcome.done:
-                self.report(Hazard.UNSENT_OUTPUT)
+    def check_output(self, *, may_raise: bool = False) -> None:
+        """When the caller finishes a record, warn if its submitted output is not acknowledged.
+
+        Raises:
+            Exception: with ``may_raise``, the error of failed output that the caller has not seen.
+        """
+        if (output := OUTPUT.get()) is None or output.last is None or output.is_finished:
+            return
+        output.is_finished = True
+        OUTPUT.set(Output() if may_raise else None)  # a handler's subtasks inherit it
+        failed = [each for each in output.failed or () if not each.observed]
+        if failed and (error := failed[0].error) is not None:
+            if may_raise:
+                for each in failed:
+                    each.observed = True  # a `flush` of the next attempt must not raise it
+                raise error
+            self._warn(f"{LOST_OUTPUT}: {error}")
+        if (outcome := output.last()) is not None and not outcome.done:
+            self.report(Hazard.UNSENT_OUTPUT)
 
     def on_read(self, caller: Caller | None) -> None:
         """Note who reads. One handover, such as from start-up code to a thread, is normal."""
@@ -140,3 +153,8 @@ class Hazards:
         """Whether the last read came from another thread or task, which is still running."""
         reader = self._reader
         return reader != caller and reader is not None and caller is not None and reader.is_alive()
+
+
+def reset_output() -> None:
+    """Keep earlier output of this thread or task from failing its next handler call."""
+    OUTPUT.set(Output())

@@ -7,7 +7,7 @@ from itertools import groupby
 from typing import TYPE_CHECKING, Any
 
 from streambus_client._arguments import RECORD_OVERHEAD_BYTES
-from streambus_client._producer.outcome import LAST_SUBMITTED, Outcome, Part
+from streambus_client._producer.outcome import OUTPUT, Outcome, Output, Part
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
@@ -73,6 +73,7 @@ class PendingBatch:
         "maybe_written",
         "opened_at",
         "outcome",
+        "output",
         "partition",
         "pinned",
         "size_bytes",
@@ -116,7 +117,10 @@ class PendingBatch:
         self.fence: Fence | None = None
         self.last_error: Exception | None = None
         self.outcome = Outcome()
-        LAST_SUBMITTED.set(weakref.ref(self.outcome))
+        if (output := OUTPUT.get()) is None or output.is_finished:
+            OUTPUT.set(output := Output())
+        output.last = weakref.ref(self.outcome)
+        self.output: Output = output
 
     def add(
         self,

@@ -8,6 +8,7 @@ from __future__ import annotations
 import math
 from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
+from weakref import WeakSet
 
 from streambus_client._arguments import (
     RECORD_OVERHEAD_BYTES,
@@ -44,7 +45,7 @@ from streambus_client._producer.idempotence import (
     classify,
     late_retry_warning,
 )
-from streambus_client._producer.outcome import combined_error
+from streambus_client._producer.outcome import LOST_OUTPUT, combined_error
 from streambus_client._producer.partitioners import make_partitioner, supports_fast_path
 from streambus_client._producer.sender import Sender
 from streambus_client._types import HeadersLike, TopicPartition
@@ -439,6 +440,12 @@ class ProducerCore:
                 )
 
     def _note_failure(self, batch: PendingBatch) -> None:
+        output = batch.output
+        if not output.is_finished:
+            output.failed = output.failed or WeakSet()
+            output.failed.add(batch.outcome)
+        elif not (batch.outcome.observed or isinstance(batch.outcome.error, OtherProcessError)):
+            self.session.warn(f"{LOST_OUTPUT}: {batch.outcome.error}")
         if len(self._unobserved) >= _UNOBSERVED_MAX:
             self._unobserved = [each for each in self._unobserved if not each.outcome.observed]
         has_room = len(self._unobserved) < _UNOBSERVED_MAX

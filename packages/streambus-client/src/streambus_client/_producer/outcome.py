@@ -12,11 +12,27 @@ from streambus_client.errors import ClientError
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Sequence
+    from weakref import WeakSet
 
     from streambus_client._types import TopicPartition
 
-LAST_SUBMITTED: ContextVar[Callable[[], Outcome | None] | None] = ContextVar("batch", default=None)
-"""A weak reference to the outcome of the last batch that this thread or task has opened."""
+
+class Output:
+    """The batches that a thread or task has opened since it last finished a consumed record.
+
+    Attributes:
+        last: a weak reference to the outcome of the last batch; None if there was no batch.
+        failed: the outcomes of the failed batches, while the producer or a future keeps them.
+        is_finished: whether the consumed record is finished, so that a failure can only be logged.
+    """
+
+    last: Callable[[], Outcome | None] | None = None
+    failed: WeakSet[Outcome] | None = None
+    is_finished = False
+
+
+OUTPUT: ContextVar[Output | None] = ContextVar("output", default=None)
+LOST_OUTPUT = "a record counts as processed, although a submitted record has failed"
 
 
 class Part(NamedTuple):

@@ -12,7 +12,7 @@ from operator import attrgetter
 from typing import TYPE_CHECKING, Any
 
 from streambus_client._arguments import check_function, topic_name
-from streambus_client._group.hazards import Hazard, Hazards
+from streambus_client._group.hazards import Hazard, Hazards, reset_output
 from streambus_client._typed.reader import TypedReader
 from streambus_client._types import ReadableTopic
 from streambus_client.errors import DecodeError, InvalidArgumentError, RequestTimedOutError
@@ -46,6 +46,7 @@ class Application(TypedReader):
 
     def call(self, job: Record | list[Record]) -> Coroutine[Any, Any, None] | None:
         """Call the handler. For an async handler, the caller must await the result."""
+        reset_output()
         if (decoder := self._decoder) is None:
             result = self._handler(job)
         elif isinstance(job, list):
@@ -63,7 +64,7 @@ class Application(TypedReader):
     def _check(self, result: object) -> None:
         if result is not None:
             self._hazards.on_result(result, Hazard.FUTURE_ACCEPTED)
-        self._hazards.check_output()
+        self._hazards.check_output(may_raise=True)
 
     def _decode(self, decoder: Decoder, record: Record) -> Record[Any, Any]:
         asked = None
