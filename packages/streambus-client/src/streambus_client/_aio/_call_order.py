@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, TypeVar
 import anyio
 
 from streambus_client._aio._driver import AsyncClient
+from streambus_client._aio._primitives import checkpoint, checkpoint_if_cancelled
 from streambus_client._aio._signal import Signal
 
 if TYPE_CHECKING:
@@ -22,6 +23,8 @@ if TYPE_CHECKING:
     """A call's keys, with the chosen partition in place of a missing key; None if not yet known."""
 
 T = TypeVar("T")
+_YIELD_INTERVAL_S = 0.005
+"""How long ``submit`` may run without yielding; sending and Ctrl-C need the event loop."""
 
 
 class AsyncOrderingClient(AsyncClient):
@@ -30,6 +33,22 @@ class AsyncOrderingClient(AsyncClient):
     def _init_process_state(self) -> None:
         super()._init_process_state()
         self._call_queues: dict[str, _CallQueue] = {}
+        self._yield_at = 0.0
+        self._overdue_task = 0
+
+    async def _maybe_yield(self, topic: str, keys: _Keys) -> None:
+        """Wait for earlier calls, and let the event loop run if a task has kept it for long."""
+        if self._must_wait(topic):
+            await self._in_order(topic, checkpoint_if_cancelled, keys)
+        elif self._session.clock() < self._yield_at:
+            return
+        elif self._overdue_task != (task := id(_current_task())):
+            self._overdue_task = task  # a task with a single call soon yields by itself
+            await checkpoint_if_cancelled()
+            return
+        else:
+            await self._in_order(topic, checkpoint, keys)
+        self._yield_at = self._session.clock() + _YIELD_INTERVAL_S
 
     async def _in_order(
         self, topic: str, step: Callable[[], Awaitable[T]], keys: _Keys = None
@@ -78,7 +97,8 @@ class _CallQueue:
 
     def has_turn(self) -> bool:
         """Whether the current task may hand over records now."""
-        return self._turn is _current_task()
+        turn = self._turn
+        return turn is not None and (getattr(turn, "cr_running", False) or turn is _current_task())
 
     async def run(self, step: Callable[[], Awaitable[T]], keys: _Keys) -> T:
         """Run a step, at the same time as those of other calls, and then wait for the turn."""
@@ -104,8 +124,9 @@ class _CallQueue:
 
 
 def _current_task() -> object:
+    """The current task's outermost coroutine, whose ``cr_running`` is cheaper than this call."""
     try:
         task = asyncio.current_task()  # several times as fast as anyio
     except RuntimeError:
         task = None
-    return task or anyio.get_current_task().coro
+    return anyio.get_current_task().coro if task is None else task.get_coro()

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 from streambus_client._aio._background import AsyncBackgroundSender
 from streambus_client._aio._encoding import AsyncEncodingClient
 from streambus_client._aio._futures import AsyncSendFuture, AsyncSendManyFuture
-from streambus_client._aio._primitives import IS_ASYNC, blocked_thread, checkpoint, process_random
+from streambus_client._aio._primitives import IS_ASYNC, blocked_thread, process_random
 from streambus_client._arguments import (
     check_topic,
     validate_partition,
@@ -55,8 +55,6 @@ if TYPE_CHECKING:
     from streambus_client._types import ClientHealth, HeadersLike
     from streambus_protocol import ProducerStamp
 
-_YIELD_INTERVAL_S = 0.005
-"""How long ``submit`` may run without yielding; sending and Ctrl-C need the event loop."""
 _REFRESH_SHARES = 0.55, 0.95
 """The range of ages, as fractions of the maximum, at which metadata in use is refreshed."""
 
@@ -86,8 +84,6 @@ class AsyncSendingClient(AsyncEncodingClient):
         self._sequencers: list[Sequencer] = []  # those of `send`
         self._submitted = False  # whether `send` may have to follow earlier records
         self._closing = False  # once set, records are rejected: the last flush would miss them
-        if IS_ASYNC:
-            self._yield_at = 0.0
         self._transaction_client: AsyncSendingClient | None = None  # set by `new_transaction`
 
     def _check_accepting(self) -> None:
@@ -305,13 +301,6 @@ class AsyncSendingClient(AsyncEncodingClient):
         if IS_ASYNC:
             self._end_call(topic)
         return AsyncSendManyFuture(parts, background.batch_completed)
-
-    if IS_ASYNC:
-
-        async def _maybe_yield(self, topic: str, keys: Sequence[bytes | int | None] | None) -> None:
-            if self._session.clock() >= self._yield_at or self._must_wait(topic):
-                await self._in_order(topic, checkpoint, keys)
-                self._yield_at = self._session.clock() + _YIELD_INTERVAL_S
 
     async def _wait_for_space(self, size_bytes: int) -> None:
         """Wait until the buffer has room for ``size_bytes``, or the producer is closed."""

@@ -17,10 +17,7 @@ from streambus_client._arguments import (
 from streambus_client._blocking._background import BackgroundSender
 from streambus_client._blocking._encoding import EncodingClient
 from streambus_client._blocking._futures import SendFuture, SendManyFuture
-from streambus_client._blocking._primitives import (
-    blocked_thread,
-    process_random,
-)
+from streambus_client._blocking._primitives import blocked_thread, process_random
 from streambus_client._callbacks import run_callbacks
 from streambus_client._clock import monotonic
 from streambus_client._network.operations import (
@@ -61,8 +58,6 @@ if TYPE_CHECKING:
     from streambus_client._types import ClientHealth, HeadersLike
     from streambus_protocol import ProducerStamp
 
-_YIELD_INTERVAL_S = 0.005
-"""How long ``submit`` may run without yielding; sending and Ctrl-C need the event loop."""
 _REFRESH_SHARES = 0.55, 0.95
 """The range of ages, as fractions of the maximum, at which metadata in use is refreshed."""
 
