@@ -65,6 +65,14 @@ def test_toast_placeholders_keep_values_and_never_insert(lake):
     assert lake.rows() == [{"id": 1, "big": "x", "n": 2}]
 
 
+@pytest.mark.parametrize("partition_by", [[], ["id"]])
+def test_deleted_and_copied_key_leaves_one_of_its_duplicates(lake, partition_by):
+    rows = pa.table({"id": [1, 1, 2], "n": [0, 0, 0]})
+    write_deltalake(lake.root / "t", rows, partition_by=partition_by or None)
+    apply(lake, ("d", {"id": 1}), ("r", {"id": 1, "n": 1}), ("r", {"id": 2, "n": 1}))
+    assert lake.rows() == [{"id": 1, "n": 1}, {"id": 2, "n": 1}]
+
+
 def test_merge_that_changes_no_row_stores_its_position(lake):
     for offset in (1, 2):
         apply(lake, ("d", {"id": 1}))

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 import pyarrow as pa
+import pyarrow.compute as pc
 from deltalake import QueryBuilder
 
 from streambus_connect._lake.tables import to_tables
@@ -66,6 +67,18 @@ def merge_into(
 
     The library commits nothing if they change no row.
     """
+    # A table from before its key can hold duplicates. So a deleted and rewritten key becomes a
+    # delete of all its rows, and an insert that matches none.
+    rewritten = [n for n, each in enumerate(effects) if each.deletes and each.row is not None]
+    is_new = pa.array(
+        [each.deletes and each.row is not None for each in effects] + [False] * len(rewritten)
+    )
+    if rewritten:
+        rows = pa.concat_tables([rows, rows.take(rewritten)])
+        effects = [
+            *effects,
+            *(Effect(effects[n].origin, effects[n].key, True, None) for n in rewritten),
+        ]
     source = {
         "deletes": pa.array([each.row is None for each in effects]),
         "inserts": pa.array([each.row is not None and not each.is_partial for each in effects]),
@@ -76,7 +89,10 @@ def merge_into(
         source[f"c{index}"] = rows[index]
         inserted[column] = updated[column] = f"s.c{index}"
         if name in effects[0].key:
-            matches.append(f"t.{column} = s.c{index}")
+            source[f"k{index}"] = (
+                pc.if_else(is_new, None, rows[index]) if rewritten else rows[index]
+            )
+            matches.append(f"t.{column} = s.k{index}")
         if is_generated(rows.field(index)):
             continue  # the library computes it again if it is null
         if any(keeps := [not (each.deletes or name in (each.row or ())) for each in effects]):
