@@ -246,9 +246,11 @@ async def test_polls_follow_the_programs_speed_and_unstarted_records_return(worl
             for record in records:
                 queue.done(record)
         assert (sizes[0], len(sizes) < 25) == (1, True), sizes
+        began_s = asyncio.get_running_loop().time()
         await asyncio.sleep(1)
         assert (await world.status()).acquired == 0
-        assert len(await queue.poll()) == sizes[-1] // 20  # 50 ms of last second's work
+        per_s = sizes[-1] / (asyncio.get_running_loop().time() - began_s)
+        assert len(await queue.poll()) == 1 + int(per_s / 20)  # one record, and 50 ms of work
         assert {job.attempt for job in await raw.fetch()} == {1}
 
 

@@ -26,6 +26,7 @@ from streambus_client._network.operations import (
     connect_timeout_s,
 )
 from streambus_client._queue.core import QueueCore
+from streambus_client._queue.other_queues import warn_of_other_queues
 from streambus_client.errors import (
     ClientClosedError,
     ClientError,
@@ -75,6 +76,7 @@ class QueueNetwork:
     def __init__(self, client: Session, options: QueueOptions, id_prefix: str = "") -> None:
         self._session = session = Session(client.options, client.clock, _log.warning)
         self.core = QueueCore(session, options, id_prefix, self.wake)
+        self._options = options
         self.lock = threading.RLock()
         self.waiters: dict[Callable[[], None], Callable[[], bool]] = {}
         self.has_ended = False
@@ -242,11 +244,17 @@ class QueueNetwork:
 
     async def _send_heartbeats(self) -> None:
         core, session, backoff = self.core, self._session, self._session.backoff()
+        is_checked = False
         while not core.closing:
             has_responded = False
             with self.lock:
                 core.membership.job_started_at = core.ledger.oldest_start()
             try:
+                if not is_checked:
+                    check = warn_of_other_queues(session, self._options.group, self._options.topics)
+                    is_checked = await self._runner.run(check)
+                    if is_checked:
+                        continue  # the consumer may be closing by now
                 heartbeat = send_heartbeat(session, core.membership, backoff.failures)
                 has_responded = await self._runner.run(heartbeat)
                 with self.lock:
@@ -258,6 +266,7 @@ class QueueNetwork:
                     core.fetcher.on_problem(_COORDINATOR, refusal, session.clock())
             self.wake()
             if has_responded:
+                is_checked = True
                 backoff.reset()
             else:
                 await anyio.sleep(backoff.next_wait_s())
