@@ -33,14 +33,19 @@ class AsyncEncodingClient(AsyncOrderingClient):
         self._delay_limits = DelayLimits()
         super().__init__(options)
 
-    async def _encode(self, topic: Any, value: Any, key: Any) -> tuple[str, Any, Any]:
-        """Return a record's topic name, value and key as they are sent."""
+    async def _encode(
+        self, topic: Any, value: Any, key: Any, headers: HeadersLike | None
+    ) -> tuple[str, Any, Any, HeadersLike | None]:
+        """Return a record's topic name, value, key and headers as they are sent."""
         if not isinstance(topic, ReadableTopic):
-            return topic, value, encode_str("key", key)
+            return topic, value, encode_str("key", key), headers
         encoder = await self._encoder(topic)
-        return topic.name, encoder.value.encode(value), encoder.key.encode(key)
+        data = encoder.value.encode(value)
+        if encoder.tracks_unset:
+            headers = encoder.headers(value, data, headers)
+        return topic.name, data, encoder.key.encode(key), headers
 
-    async def _encode_many(self, topic: Any, values: Any, keys: Any) -> tuple[str, Any, Any]:
+    async def _encode_many(self, topic: Any, values: Any, keys: Any) -> tuple[str, Any, Any, Any]:
         """Like `_encode`, for the columns of a typed topic."""
         check_column("values", values)
         encoder = await self._encoder(topic)
@@ -49,7 +54,9 @@ class AsyncEncodingClient(AsyncOrderingClient):
         else:
             check_column("keys", keys)
             keys = list(map(encoder.key.encode, keys))
-        return topic.name, list(map(encoder.value.encode, values)), keys
+        values = list(values)
+        encoded = list(map(encoder.value.encode, values))
+        return topic.name, encoded, keys, encoder.header_column(values, encoded)
 
     async def _delayed(
         self, topic: Any, headers: HeadersLike | None, delay_ms: float

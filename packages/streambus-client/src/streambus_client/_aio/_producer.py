@@ -218,7 +218,7 @@ class AsyncProducer(AsyncProducerShell):
         if self._plain_sends.block is not None:
             self._plain_sends.check(topic)
         if type(topic) is not str or (key is not None and isinstance(key, str)):
-            topic, value, key = await self._encode(topic, value, key)
+            topic, value, key, headers = await self._encode(topic, value, key, headers)
         if delay_ms is not None:
             headers = await self._delayed(topic, headers, delay_ms)
         return await self._send(topic, value, key, partition, headers, timestamp_ms)
@@ -285,7 +285,7 @@ class AsyncProducer(AsyncProducerShell):
                 if future is not None:
                     return future
         if type(topic) is not str or (key is not None and isinstance(key, str)):
-            topic, value, key = await self._encode(topic, value, key)
+            topic, value, key, headers = await self._encode(topic, value, key, headers)
             if partition is None and timestamp_ms is None and type(topic) is str:
                 burst = self._core.bursts.get(topic)  # tried twice, so that bytes skip all this
                 if IS_ASYNC:
@@ -344,9 +344,10 @@ class AsyncProducer(AsyncProducerShell):
         """
         if self._plain_sends.block is not None:
             self._plain_sends.check(topic)
+        headers = None
         if isinstance(topic, ReadableTopic):
-            topic, values, keys = await self._encode_many(topic, values, keys)
-        return await self._submit_many(topic, values, keys, partition, timestamp_ms)
+            topic, values, keys, headers = await self._encode_many(topic, values, keys)
+        return await self._submit_many(topic, values, keys, partition, headers, timestamp_ms)
 
     def transaction(
         self,

@@ -294,7 +294,7 @@ class AsyncTransaction:
         try:
             self._check()
             if type(topic) is not str or (key is not None and isinstance(key, str)):
-                topic, value, key = await self._client._encode(topic, value, key)
+                topic, value, key, headers = await self._client._encode(topic, value, key, headers)
                 self._check()
             if delay_ms is not None:
                 headers = await self._client._delayed(topic, headers, delay_ms)
@@ -345,10 +345,11 @@ class AsyncTransaction:
             self._calls += 1
         try:
             self._check()
+            headers = None
             if isinstance(topic, ReadableTopic):
-                topic, values, keys = await self._client._encode_many(topic, values, keys)
+                topic, values, keys, headers = await self._client._encode_many(topic, values, keys)
             await self._client._submit_many(
-                topic, values, keys, partition, timestamp_ms, self._check
+                topic, values, keys, partition, headers, timestamp_ms, self._check
             )
         finally:
             self._returns += 1

@@ -223,7 +223,7 @@ class Producer(ProducerShell):
         if self._plain_sends.block is not None:
             self._plain_sends.check(topic)
         if type(topic) is not str or (key is not None and isinstance(key, str)):
-            topic, value, key = self._encode(topic, value, key)
+            topic, value, key, headers = self._encode(topic, value, key, headers)
         if delay_ms is not None:
             headers = self._delayed(topic, headers, delay_ms)
         return self._send(topic, value, key, partition, headers, timestamp_ms)
@@ -288,7 +288,7 @@ class Producer(ProducerShell):
                 if future is not None:
                     return future
         if type(topic) is not str or (key is not None and isinstance(key, str)):
-            topic, value, key = self._encode(topic, value, key)
+            topic, value, key, headers = self._encode(topic, value, key, headers)
             if partition is None and timestamp_ms is None and type(topic) is str:
                 burst = self._core.bursts.get(topic)  # tried twice, so that bytes skip all this
                 if burst is not None:
@@ -345,9 +345,10 @@ class Producer(ProducerShell):
         """
         if self._plain_sends.block is not None:
             self._plain_sends.check(topic)
+        headers = None
         if isinstance(topic, ReadableTopic):
-            topic, values, keys = self._encode_many(topic, values, keys)
-        return self._submit_many(topic, values, keys, partition, timestamp_ms)
+            topic, values, keys, headers = self._encode_many(topic, values, keys)
+        return self._submit_many(topic, values, keys, partition, headers, timestamp_ms)
 
     def transaction(
         self,

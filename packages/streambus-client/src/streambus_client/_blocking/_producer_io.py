@@ -254,6 +254,7 @@ class SendingClient(EncodingClient):
         values: Sequence[bytes | None],
         keys: Sequence[bytes | None] | None,
         partition: int | None,
+        headers: Sequence[FlatHeaders | None] | None,
         timestamp_ms: int | None,
         check: Callable[[], None] = lambda: None,
     ) -> SendManyFuture:
@@ -266,7 +267,7 @@ class SendingClient(EncodingClient):
         count = self._cached_partition_count(topic, partition)
         parts: list[tuple[Outcome, int, TopicPartition, int]] = []
         with self._lock:
-            runs = core.split_into_runs(topic, values, keys, partition, count)
+            runs = core.split_into_runs(topic, values, keys, partition, count, headers)
         order_keys = (partition,) if keys is None else keys if partition is None else None
         try:
             for part in runs:

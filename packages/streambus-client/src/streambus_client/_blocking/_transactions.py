@@ -262,7 +262,7 @@ class Transaction:
         try:
             self._check()
             if type(topic) is not str or (key is not None and isinstance(key, str)):
-                topic, value, key = self._client._encode(topic, value, key)
+                topic, value, key, headers = self._client._encode(topic, value, key, headers)
                 self._check()
             if delay_ms is not None:
                 headers = self._client._delayed(topic, headers, delay_ms)
@@ -310,9 +310,12 @@ class Transaction:
         self._calls += 1
         try:
             self._check()
+            headers = None
             if isinstance(topic, ReadableTopic):
-                topic, values, keys = self._client._encode_many(topic, values, keys)
-            self._client._submit_many(topic, values, keys, partition, timestamp_ms, self._check)
+                topic, values, keys, headers = self._client._encode_many(topic, values, keys)
+            self._client._submit_many(
+                topic, values, keys, partition, headers, timestamp_ms, self._check
+            )
         finally:
             self._returns += 1
 

@@ -131,7 +131,9 @@ class Avro(SchemaCodec[T]):
         labelled = choices_to_label(writer, self._root, builders)
         wire = wire_schema(writer, labelled, logical_types=True)
         load = self._fastavro.schemaless_reader
-        by_name = Reading(builders, labelled).compile(writer, self._root)
+        # pydantic counts a default that the schema supplies as a field that was set.
+        omits = writer is not self._root and self._is_derived and uses_pydantic(self._type)
+        by_name = Reading(builders, labelled, omits_defaults=omits).compile(writer, self._root)
         by_fields = Reading({}, labelled).compile(writer, self._root)
 
         def read(data: bytes) -> Any:
@@ -142,9 +144,9 @@ class Avro(SchemaCodec[T]):
             try:
                 return build(by_name(datum))
             except Exception:
-                if not builders:
+                if not (builders or omits):
                     raise
-            return build(by_fields(datum))  # for a model whose validators expect dicts
+            return build(by_fields(datum))  # for a model whose validators expect whole dicts
 
         return read
 

@@ -80,9 +80,17 @@ class Reading:
     Args:
         builders: by name, the constructors of records and enums that are branches of a choice.
         labelled: the result of `choices_to_label`, with which the wire schema was made.
+        omits_defaults: whether to leave out fields that the writer lacks, for a model to fill in.
     """
 
-    def __init__(self, builders: Mapping[str, Convert], labelled: set[AvroType]) -> None:
+    def __init__(
+        self,
+        builders: Mapping[str, Convert],
+        labelled: set[AvroType],
+        *,
+        omits_defaults: bool = False,
+    ) -> None:
+        self._omits_defaults = omits_defaults
         self._labelled = labelled
         self._builders = builders
         self._records: dict[tuple[AvroType, AvroType], Convert] = {}
@@ -154,6 +162,8 @@ class Reading:
                     steps.append((name, written, field, None))
             elif "default" not in spec:
                 steps.append((name, None, partial(_refuse, "is missing, and has no default"), None))
+            elif self._omits_defaults:
+                continue
             elif isinstance(spec["default"], list | dict):  # records must not share it
                 steps.append((name, None, node.default, spec["default"]))
             else:

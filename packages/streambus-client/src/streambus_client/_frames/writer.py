@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 import pyarrow as pa
 
+from streambus_client._codecs.topic import unwrap
 from streambus_client._frames.branches import Branches
 from streambus_client._frames.builders import builder_for, needs_decimals
 from streambus_client._frames.cells import Cells
@@ -25,12 +26,14 @@ from streambus_client._frames.shapes import TEXT, UNSEEN
 from streambus_client._frames.sources import from_batches, is_instance, open_frame
 from streambus_client._frames.text import parse_number, to_json, to_text
 from streambus_client._frames.typed_values import declared_shape
+from streambus_client._typed.unset import restore_unset, tracks_unset
 from streambus_client.errors import ClientError, EncodeError, InvalidArgumentError
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
     from streambus_client._blocking._producer import Producer
+    from streambus_client._codecs.base import Codec
     from streambus_client._codecs.topic import Topic
 
 _SLICE_ROWS = 8192
@@ -90,8 +93,11 @@ class _RowConverter:
         self._fields = {name: field_name(name) for name in names if name not in METADATA}
         self._build_key: Callable[[Any], Any] = _text_key
         self._build_value: Callable[[Any], Any] = _json_value
+        self._unset_codec: Codec[Any] | None = None
         if not isinstance(topic, str):
             self._use_types(topic)
+            if tracks_unset(unwrap(topic._value)[0]):
+                self._unset_codec = topic._value
 
     def _use_types(self, topic: Topic[Any, Any]) -> None:
         if declared_shape(topic._key) not in ("bytes", TEXT):
@@ -140,11 +146,14 @@ class _RowConverter:
             raise EncodeError("frame", "has a row with an _error; filter or repair such rows")
         try:
             value, key = self._restore(row)
-            headers = row.get("_headers")
+            headers = [(each["name"], each["value"]) for each in row.get("_headers") or ()]
+            value = None if row.get("_tombstone") else _unless_null(self._build_value, value)
+            if headers and value is not None and self._unset_codec is not None:
+                restore_unset(value, self._unset_codec.encode(value), headers)
             return {
-                "value": None if row.get("_tombstone") else _unless_null(self._build_value, value),
+                "value": value,
                 "key": self._convert_key(key),
-                "headers": headers and [(each["name"], each["value"]) for each in headers],
+                "headers": headers or None,
                 "timestamp_ms": row.get("_timestamp"),
             }
         except Exception as error:  # the libraries' validation errors have no common base class

@@ -123,6 +123,7 @@ class Accumulator:
         timestamp_ms: int,
         size_bytes: int,
         now: float,
+        headers: Sequence[FlatHeaders | None] | None = None,
     ) -> tuple[PendingBatch, int]:
         """Add records that fit one batch (see ``slices``); the caller has checked ``has_room``.
 
@@ -131,7 +132,7 @@ class Accumulator:
         """
         batch = self._batch_for(where, size_bytes, timestamp_ms, now)
         before = batch.size_bytes
-        index = batch.add_columns(keys, values, timestamp_ms, size_bytes)
+        index = batch.add_columns(keys, values, timestamp_ms, size_bytes, headers)
         self._account_append(where, batch, before)
         return batch, index
 

@@ -6,7 +6,7 @@ import weakref
 from itertools import groupby
 from typing import TYPE_CHECKING, Any
 
-from streambus_client._arguments import RECORD_OVERHEAD_BYTES
+from streambus_client._arguments import RECORD_OVERHEAD_BYTES, header_bytes
 from streambus_client._producer.outcome import OUTPUT, Outcome, Output, Part
 
 if TYPE_CHECKING:
@@ -161,13 +161,14 @@ class PendingBatch:
         values: Sequence[bytes | None],
         timestamp_ms: int,
         size_bytes: int,
+        headers: Sequence[FlatHeaders | None] | None = None,
     ) -> int:
         """Append many records with one timestamp; returns the index of the first."""
         self.adding = True
         if self.burst is not None:
             self._merge_burst(self.burst)
         index = self.count
-        self._extend(keys, values, timestamp_ms, size_bytes, None)
+        self._extend(keys, values, timestamp_ms, size_bytes, headers)
         self.adding = False
         return index
 
@@ -294,7 +295,10 @@ class PendingBatch:
 
 
 def slices(
-    values: Sequence[bytes | None], keys: Sequence[bytes | None] | None, batch_bytes_max: int
+    values: Sequence[bytes | None],
+    keys: Sequence[bytes | None] | None,
+    batch_bytes_max: int,
+    headers: Sequence[FlatHeaders | None] | None = None,
 ) -> Iterable[tuple[int, int, int]]:
     """Split values and keys into batch-sized runs of records, without a Python loop per record.
 
@@ -311,6 +315,8 @@ def slices(
         stop = min(total, start + _SLICE_RECORDS_MAX)
         while True:
             size_bytes = columns_bytes(values[start:stop], keys and keys[start:stop])
+            if headers:
+                size_bytes += sum(map(header_bytes, filter(None, headers[start:stop])))
             if size_bytes <= batch_bytes_max or stop - start == 1:
                 break
             fitting = int((stop - start) * batch_bytes_max / size_bytes)

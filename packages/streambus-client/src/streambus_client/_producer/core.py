@@ -94,6 +94,7 @@ class Run(NamedTuple):
         values: the record values.
         size_bytes: the estimated encoded size of the records.
         pinned: whether the caller chose the partition.
+        headers: each record's headers, or None if no record has any.
     """
 
     where: TopicPartition
@@ -101,6 +102,7 @@ class Run(NamedTuple):
     values: Sequence[bytes | None]
     size_bytes: int
     pinned: bool = False
+    headers: Sequence[FlatHeaders | None] | None = None
 
 
 _Route = tuple[int, float, dict[int, TopicPartition]]
@@ -334,7 +336,7 @@ class ProducerCore:
         """Add several records to one partition; the caller has waited for buffer space."""
         now = self.session.clock()
         batch, index = self.accumulator.extend(
-            run.where, run.keys, run.values, timestamp_ms, run.size_bytes, now
+            run.where, run.keys, run.values, timestamp_ms, run.size_bytes, now, run.headers
         )
         if run.pinned:
             batch.pin(index, len(run.values))
@@ -349,6 +351,7 @@ class ProducerCore:
         keys: Sequence[bytes | None] | None,
         partition: int | None,
         count: int,
+        headers: Sequence[FlatHeaders | None] | None = None,
     ) -> list[Run]:
         """Assign records to partitions, and split them into runs that each fit one batch.
 
@@ -362,17 +365,20 @@ class ProducerCore:
         batch_bytes_max = self.accumulator.batch_limit(topic)
         if partition is not None or count == 1 or keys is None:
             runs = []
-            for start, stop, size_bytes in slices(values, keys, batch_bytes_max):
+            for start, stop, size_bytes in slices(values, keys, batch_bytes_max, headers):
                 where = self.choose_partition(topic, None, partition, count)
                 if size_bytes > RECORD_BYTES_MAX:
                     raise too_large(topic, size_bytes)
                 part = None if keys is None else keys[start:stop]
-                runs.append(Run(where, part, values[start:stop], size_bytes, partition is not None))
+                pinned, flat = partition is not None, headers and headers[start:stop]
+                runs.append(Run(where, part, values[start:stop], size_bytes, pinned, flat))
                 if partition is None:
                     self.partitioner.batch_closed(topic, where.partition)
             return runs
         choose = self.partitioner.partition
         groups: dict[int, tuple[list[bytes | None], list[bytes | None]]] = {}
+        header_groups: dict[int, list[FlatHeaders | None]] = {}
+        remaining_headers = iter(headers or ())
         for key, value in zip(keys, values, strict=True):
             number = choose(topic, key, count)
             group = groups.get(number)
@@ -380,14 +386,16 @@ class ProducerCore:
                 group = groups[number] = ([], [])
             group[0].append(key)
             group[1].append(value)
-        runs = [
-            Run(TopicPartition(topic, number), part[start:stop], column[start:stop], size_bytes)
-            for number, (part, column) in groups.items()
-            for start, stop, size_bytes in slices(column, part, batch_bytes_max)
-        ]
-        for run in runs:
-            if run.size_bytes > RECORD_BYTES_MAX:
-                raise too_large(topic, run.size_bytes)
+            if headers is not None:
+                header_groups.setdefault(number, []).append(next(remaining_headers))
+        runs = []
+        for number, (own_keys, column) in groups.items():
+            where, own_headers = TopicPartition(topic, number), header_groups.get(number)
+            for start, stop, size_bytes in slices(column, own_keys, batch_bytes_max, own_headers):
+                if size_bytes > RECORD_BYTES_MAX:
+                    raise too_large(topic, size_bytes)
+                part, flat = own_keys[start:stop], own_headers and own_headers[start:stop]
+                runs.append(Run(where, part, column[start:stop], size_bytes, headers=flat))
         return runs
 
     def pop_unobserved(self) -> tuple[int, Exception | None]:

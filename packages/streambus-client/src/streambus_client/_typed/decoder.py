@@ -9,6 +9,7 @@ from streambus_client._codecs.base import SchemaCodec
 from streambus_client._codecs.topic import unwrap
 from streambus_client._typed.diagnosis import Diagnosis
 from streambus_client._typed.registry import FRAME_BYTES, MAGIC, fetch
+from streambus_client._typed.unset import restore_unset, tracks_unset
 from streambus_client._types import Record
 from streambus_client.errors import ClientError, DecodeError, SchemaNotFoundError
 
@@ -75,6 +76,8 @@ class Decoder:
             key = parts[0].decode(key)
             part = "value"
             value = parts[1].decode(value)
+            if headers and parts[1].tracks_unset and (data := record.value):
+                restore_unset(value, data[FRAME_BYTES:] if data[:1] == MAGIC else data, headers)
         except _SchemaNeededError as needed:
             schema_id: int = needed.args[0]
             if self._unknown.pop(record[:3], None) != schema_id:
@@ -143,6 +146,7 @@ class _PartDecoder:
     def __init__(self, codec: Codec[Any], schemas: dict[int, Schema]) -> None:
         self._codec, self._nullable = unwrap(codec)
         self._framed = self._codec if isinstance(self._codec, SchemaCodec) else None
+        self.tracks_unset = tracks_unset(self._codec)
         self._schemas = schemas
         self._readers: dict[bytes, Callable[[bytes], Any]] = {}  # by frame
 

@@ -10,12 +10,17 @@ from streambus_client._codecs.base import SchemaCodec
 from streambus_client._codecs.evolution import with_outline
 from streambus_client._codecs.topic import RAW, unwrap
 from streambus_client._typed.registry import register
+from streambus_client._typed.unset import UNSET_HEADER, describe_unset, tracks_unset, with_unset
 from streambus_client.errors import EncodeError, SchemaRegistryError
 
 if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from streambus_client._arguments import FlatHeaders
     from streambus_client._codecs.base import Codec, Schema
     from streambus_client._codecs.topic import Topic
     from streambus_client._network.operations import Operation, Session
+    from streambus_client._types import HeadersLike
 
 
 class Encoder:
@@ -25,6 +30,23 @@ class Encoder:
         self.topic = topic
         self.key = _PartEncoder(topic.name, "key", topic._key)
         self.value = _PartEncoder(topic.name, "value", topic._value)
+        self.tracks_unset = tracks_unset(self.value.codec)
+
+    def headers(
+        self, value: Any, data: bytes | None, given: HeadersLike | None
+    ) -> HeadersLike | None:
+        """Add the unset fields of a value, which was encoded as ``data``, to its headers."""
+        return with_unset(given, self._unset(value, data))
+
+    def header_column(
+        self, values: Iterable[Any], encoded: Iterable[bytes | None]
+    ) -> list[FlatHeaders | None] | None:
+        """Like `headers`, for many values; None if no record needs a header."""
+        found = list(map(self._unset, values, encoded)) if self.tracks_unset else []
+        return [[UNSET_HEADER, each] if each else None for each in found] if any(found) else None
+
+    def _unset(self, value: Any, data: bytes | None) -> bytes | None:
+        return None if data is None else describe_unset(value, data[len(self.value.prefix) :])
 
     def register(
         self, session: Session, frames: dict[tuple[str, Schema], bytes], deadline: float
