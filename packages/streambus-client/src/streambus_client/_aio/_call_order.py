@@ -46,6 +46,8 @@ class AsyncOrderingClient(AsyncClient):
             self._overdue_task = task  # a task with a single call soon yields by itself
             await checkpoint_if_cancelled()
             return
+        elif keys == (None,):  # records without key and partition have no order to keep
+            await checkpoint()
         else:
             await self._in_order(topic, checkpoint, keys)
         self._yield_at = self._session.clock() + _YIELD_INTERVAL_S

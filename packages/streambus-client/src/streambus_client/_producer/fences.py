@@ -13,7 +13,6 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from streambus_client._producer.batch import PendingBatch
     from streambus_client._producer.idempotence import Sequencer
     from streambus_client._types import TopicPartition
 
@@ -74,10 +73,12 @@ class Fences:
             default=None,
         )
 
-    def for_batch(self, batch: PendingBatch) -> tuple[Fence | None, bool]:
+    def for_batch(
+        self, where: TopicPartition, column: list[bytes | None] | None, count: int
+    ) -> tuple[Fence | None, bool]:
         """The fence of one of a batch's keys, and whether it is also that of all others."""
-        if fences := self.of_sends.get(batch.where):
-            keys = set(batch.keys[: batch.count]) if batch.keys else {None}
+        if fences := self.of_sends.get(where):
+            keys = set(column[:count]) if column else {None}
             for fence in fences:
                 if not fence.keys.keys().isdisjoint(keys):
                     return fence, fence.keys.keys() >= keys

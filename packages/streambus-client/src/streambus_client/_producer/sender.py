@@ -331,7 +331,7 @@ class Sender:
             return None
         while batch.stamp is None and where in self.fences.of_sends:
             accumulator.seal(batch)
-            fence, covers_batch = self.fences.for_batch(batch)
+            fence, covers_batch = self.fences.for_batch(where, batch.keys, batch.count)
             if fence and (fence.is_busy or accumulator.first(where) is not batch):
                 return None
             if covers_batch:
@@ -692,7 +692,7 @@ class Sender:
         if batch.stamp is None and self.sequencer is not None:
             batch.topic_id = self._cluster.topic_id(batch.topic)
             if self.fences.of_sends:
-                batch.fence, _ = self.fences.for_batch(batch)
+                batch.fence, _ = self.fences.for_batch(batch.where, batch.keys, batch.count)
             sequencer = batch.fence.sequencer if batch.fence else self.sequencer
             batch.stamp = sequencer.assign_sequence(batch.where, batch.count)
             batch.flags = self.sequencer.flags
