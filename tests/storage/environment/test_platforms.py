@@ -10,6 +10,7 @@ import pytest
 
 import streambus_raft
 import streambus_storage
+from streambus_connect._lake import store
 
 FULL = 51
 
@@ -52,6 +53,16 @@ def test_macos_flushes_the_drive_cache(tmp_path, macos, package, target):
         sync()
     assert macos[3:] == [FULL], "a failed sync is not repeated"
     file.close()
+
+
+def test_macos_flushes_the_files_of_sinks(tmp_path, macos):
+    store.sync(tmp_path)
+    macos.errno = errno.ENOTSUP
+    store.sync(tmp_path)
+    macos.errno = errno.EIO
+    with pytest.raises(OSError, match="Input/output"):
+        store.sync(tmp_path)
+    assert macos == [FULL, FULL, "fsync", FULL]
 
 
 WINDOWS = """

@@ -17,6 +17,7 @@ from typing import NamedTuple
 
 from streambus_broker.config.processes import FOLDER, PROCESSES_MAX
 from streambus_broker.errors import StoredStateError
+from streambus_client.inputs.paths import fsync
 from streambus_storage import RealFileSystem
 
 START_EMPTY = "START_EMPTY"
@@ -105,7 +106,7 @@ class Layout:
         with staged.open("w") as file:
             json.dump({"version": _FORMAT_VERSION, **target._asdict()}, file)
             file.flush()
-            os.fsync(file.fileno())
+            fsync(file.fileno())
         _rename(staged, self._file)
         if target == Target(1, is_reached=True):
             self._file.unlink()

@@ -24,6 +24,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from streambus_broker.errors import BrokerError
 from streambus_broker.security.credentials import COMMITTED_FILE
 from streambus_broker.security.principal import BROKER, Principal
+from streambus_client.inputs.paths import fsync
 from streambus_client.inputs.pem import read_pem
 from streambus_protocol import NamedTuple
 from streambus_storage import RealFileSystem
@@ -273,7 +274,7 @@ def write_files(folder: Path, files: dict[str, bytes]) -> None:
             _inherit_access(file.fileno(), folder / name)
             file.write(content)
             file.flush()
-            os.fsync(file.fileno())
+            fsync(file.fileno())
     sync_folder(folder)
     (folder / f"{COMMITTED_FILE}.new").replace(folder / COMMITTED_FILE)
     sync_folder(folder)

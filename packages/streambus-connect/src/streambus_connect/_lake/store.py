@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 from obstore.exceptions import AlreadyExistsError, BaseError
 from obstore.store import from_url
 
+from streambus_client.inputs.paths import fsync
 from streambus_connect.errors import ConfigError, FatalError, OutageError
 
 if TYPE_CHECKING:
@@ -35,7 +36,7 @@ def sync(*paths: Path) -> None:
     for path in paths:
         descriptor = os.open(path, os.O_RDONLY)
         try:
-            os.fsync(descriptor)
+            fsync(descriptor)
         finally:
             os.close(descriptor)
 

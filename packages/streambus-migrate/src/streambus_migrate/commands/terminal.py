@@ -7,6 +7,7 @@ import os
 import sys
 import tempfile
 
+from streambus_client.inputs.paths import fsync
 from streambus_migrate.errors import OutputError
 
 EXIT_OK, EXIT_USAGE, EXIT_NOT_ALLOWED, EXIT_EXISTS, EXIT_PARTIAL = 0, 2, 4, 6, 7
@@ -44,7 +45,7 @@ def write_atomically(path: str, content: str, *, overwrite: bool) -> None:
             try:
                 file.write(content)
                 file.flush()
-                os.fsync(file.fileno())
+                fsync(file.fileno())
                 os.replace(file.name, path)
             except BaseException:
                 os.unlink(file.name)
