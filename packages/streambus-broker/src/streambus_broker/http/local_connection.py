@@ -132,8 +132,9 @@ class LocalConnection(Connection):
     def pause_for(self, pause_ms: int) -> None:
         """Do nothing: for local requests, `request` applies the throttle delay."""
 
-    def guard_change(self) -> AbstractContextManager[None]:
+    def guard_change(self, correlation_id: int) -> AbstractContextManager[None]:
         """Keep the HTTP request's guard, which covers all its local requests."""
+        del correlation_id
         return nullcontext()
 
     def hold_requests(self) -> None:

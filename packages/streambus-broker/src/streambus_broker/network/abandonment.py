@@ -2,7 +2,7 @@
 
 A client closes its connection when a request times out, and reports a failure. The change must not
 start after that. Once its first step is taken, the others follow in any case, so that no change
-stays half done.
+stays half done. The close may not have arrived, so the broker also asks: see `confirmations`.
 """
 
 from __future__ import annotations
@@ -23,14 +23,42 @@ if TYPE_CHECKING:
 class PendingChange:
     """A context in which a handler prepares a change, until it calls `start_change`.
 
+    Args:
+        transport: The client's transport.
+        ask_client: Returns whether the client still waits; None if it cannot be asked.
+
     Attributes:
         transport: The client's transport; None once the change has started or the handler ended.
     """
 
-    __slots__ = ("transport",)
+    __slots__ = ("_ask_client", "_asking", "_is_awaited", "transport")
 
-    def __init__(self, transport: asyncio.BaseTransport) -> None:
+    def __init__(
+        self,
+        transport: asyncio.BaseTransport,
+        ask_client: Callable[[], Awaitable[bool]] | None = None,
+    ) -> None:
         self.transport: asyncio.BaseTransport | None = transport
+        self._ask_client = ask_client
+        self._asking = asyncio.Lock()  # a handler may start several steps at once
+        self._is_awaited = True
+
+    async def start(self) -> None:
+        """Count the change as started; raise `RefusedError` if its client has given up."""
+        async with self._asking:
+            if self.transport is not None and self._ask_client and self._is_awaited:
+                check_connected(self.transport)
+                self._is_awaited = await self._ask_client()
+        if self.transport is not None:
+            check_connected(self.transport)
+            self.check_awaited()
+        self.transport = None
+
+    def check_awaited(self) -> None:
+        """Raise `RefusedError` if the client was asked, and has not confirmed the change."""
+        if not self._is_awaited:
+            detail = "the client did not confirm the change in time; nothing was changed"
+            raise RefusedError(ErrorCode.TOO_BUSY, detail)
 
     def __enter__(self) -> None:
         _PENDING.set(self)
@@ -55,7 +83,7 @@ async def start_change(confirm: Callable[[], Awaitable[None]] | None = None) -> 
         confirm: Waits until the brokers respond that the change needs.
 
     Raises:
-        RefusedError: The client has disconnected, or ``confirm`` raised this error.
+        RefusedError: The client has given up, or ``confirm`` raised this error.
     """
     if (change := pending_change()) is None:
         return
@@ -63,9 +91,7 @@ async def start_change(confirm: Callable[[], Awaitable[None]] | None = None) -> 
         await confirm()
     for _ in range(2):  # after a stall, only the next poll finds the EOF behind the request
         await asyncio.sleep(0)
-    if change.transport is not None:
-        check_connected(change.transport)
-    change.transport = None
+    await change.start()
 
 
 def check_connected(transport: asyncio.BaseTransport) -> None:

@@ -21,6 +21,7 @@ from __future__ import annotations
 import asyncio
 import struct
 from collections import deque
+from functools import partial
 from itertools import count
 from typing import TYPE_CHECKING, Any, ClassVar, cast
 
@@ -28,6 +29,7 @@ from streambus_broker.clocks import perf_counter_ns
 from streambus_broker.config.listeners import DEFAULT
 from streambus_broker.errors import RefusedError
 from streambus_broker.network.abandonment import PendingChange
+from streambus_broker.network.confirmations import Confirmations
 from streambus_broker.network.detection import is_kafka
 from streambus_broker.network.memory import SMALL_BYTES, Account
 from streambus_broker.network.send_queue import SendQueue
@@ -150,6 +152,7 @@ class Connection(asyncio.Protocol):
         "_built_bytes",
         "_burst_bytes",
         "_coalesced",
+        "_confirmations",
         "_decoder",
         "_deferred_bytes",
         "_hold_count",
@@ -164,6 +167,7 @@ class Connection(asyncio.Protocol):
         "address",
         "channel_binding",
         "client_id",
+        "confirms_changes",
         "exceeded_limit",
         "expiry_tick",
         "fetch_fast_path",
@@ -197,6 +201,8 @@ class Connection(asyncio.Protocol):
         self.address = ""  # empty until admitted
         self.listener = DEFAULT  # selects the brokers' addresses in responses
         self.client_id = ""  # selects the client quotas
+        self.confirms_changes = False  # see `network.confirmations`
+        self._confirmations: Confirmations | None = None
         self.exceeded_limit = ""  # the connection limit exceeded, if it uses a reserved slot
         self.principal: Principal | None = None  # the authenticated identity
         self.permission_cache: Set[Any] = (
@@ -246,6 +252,9 @@ class Connection(asyncio.Protocol):
         """Drop the queued requests and responses."""
         if self.fetch_session is not None:
             self.fetch_session.close()
+        if self._confirmations is not None:
+            self._confirmations.close()
+            self._confirmations = None
         self._backlog.clear()
         self._out.clear()
         self.drop_unsent()
@@ -408,9 +417,13 @@ class Connection(asyncio.Protocol):
         """Whether the client has stopped reading its responses."""
         return self._write_paused
 
-    def guard_change(self) -> AbstractContextManager[None]:
-        """A context whose change starts only while this client is connected."""
-        return PendingChange(self.transport)
+    def guard_change(self, correlation_id: int) -> AbstractContextManager[None]:
+        """A context whose change starts only while this client waits for a request's response."""
+        if not self.confirms_changes:
+            return PendingChange(self.transport)
+        if self._confirmations is None:
+            self._confirmations = Confirmations(self.respond, lambda: self.is_held)
+        return PendingChange(self.transport, partial(self._confirmations.request, correlation_id))
 
     def hold_requests(self) -> None:
         """Pause reading and serving until a matching call of `release_requests`."""
@@ -642,7 +655,10 @@ class Connection(asyncio.Protocol):
         try:
             if flags:
                 if flags & _RESPONSE:
-                    raise ProtocolError("a client sent a response instead of a request")
+                    if self._confirmations is None or api != _HANDSHAKE:
+                        raise ProtocolError("a client sent a response instead of a request")
+                    self._confirmations.receive(correlation_id, is_confirmed=flags == _RESPONSE)
+                    return None
                 if flags & _TRACED:
                     context, body = split_trace(body)
                     if server.tracer is not None:

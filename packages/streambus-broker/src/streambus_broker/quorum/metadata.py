@@ -409,6 +409,7 @@ class MetadataQuorum:
         if action == "add":
             if not address[0] or not address[1]:
                 raise RefusedError(ErrorCode.INVALID_REQUEST, "a new member needs HOST:PORT")
+            await start_change()
             self.transport.set_peer(node_id, address)
             known = self.state.brokers.get(node_id)
             if node_id in self.membership.voters and known is not None and known.vote is None:
@@ -482,6 +483,7 @@ class MetadataQuorum:
         if node_id in self.state.brokers:
             await self.propose(RemoveBroker(node_id))
         if node_id in self.membership.members():
+            await start_change()
             await self.server.change_membership([removal])
         self.transport.remove_peer(node_id)
         await self._revoke(node_id)

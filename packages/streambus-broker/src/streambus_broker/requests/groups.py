@@ -147,8 +147,10 @@ class GroupsApi:
         """Set a group's offsets, or delete it."""
         check_name(request.group, self._node.state.cluster.level)
         coordinator = self._coordinators.for_group(request.group)
-        if not request.validate_only and (
-            wait_s := self._order.doubt_s(request.group, call.connection.number)
+        if (
+            not request.validate_only
+            and (wait_s := self._order.doubt_s(request.group, call.connection.number))
+            and not call.connection.confirms_changes
         ):  # the client may have repeated the request, and abandoned this connection
             await asyncio.sleep(wait_s)
             check_connected(call.connection.transport)

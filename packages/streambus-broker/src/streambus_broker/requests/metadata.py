@@ -86,7 +86,8 @@ class MetadataApi:
                 detail += ": it was recovered and may have lost records; restart this client"
         else:
             connection = call.connection
-            connection.client_id = request.client_name.partition("/")[2]
+            software, _, connection.client_id = request.client_name.partition("/")
+            connection.confirms_changes = "confirm" in software.split("+")[1:]
             connection.is_peer = request.client_name == BROKER_NAME and node.server.may_be_broker(
                 connection
             )

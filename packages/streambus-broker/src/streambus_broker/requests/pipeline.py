@@ -543,7 +543,8 @@ class Pipeline:
     ) -> None:
         try:
             meter, row = call.meter, self._by_api.get(call.api)
-            with call.connection.guard_change() if row and row.changes else nullcontext():
+            may_change = row and (row.changes or row.api is ApiKey.SCHEMAS)  # which audits itself
+            with call.connection.guard_change(call.correlation_id) if may_change else nullcontext():
                 response = await (coroutine if meter is None else self._metered(meter, coroutine))
             await encode_incrementally(
                 response, call, TimeSlice(self._server, self._server.steady_s)

@@ -6,6 +6,7 @@ import json
 from typing import TYPE_CHECKING
 
 from streambus_broker.errors import RefusedError
+from streambus_broker.network.abandonment import pending_change
 from streambus_broker.requests.meters import CHANGES
 from streambus_broker.requests.pipeline import WRITER_PAUSE_MS_MAX
 from streambus_protocol import ErrorCode, SchemasResponse
@@ -59,6 +60,8 @@ class SchemasApi:
         )
         staleness = self._registry.stale_reason()
         status, body = await handle_request(self._registry, rest_request)
+        if change := pending_change():
+            change.check_awaited()  # clients retry this error, but not the registry's
         if status == _FORBIDDEN:
             raise RefusedError(ErrorCode.NOT_ALLOWED, body["message"])
         if status == _UNAVAILABLE and staleness:

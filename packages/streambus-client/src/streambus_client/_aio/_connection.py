@@ -23,6 +23,7 @@ from streambus_client._network.connection import (
     CLOSED_IN_HANDSHAKE,
     LOGIN_TIMEOUT_S,
     TLS_CLOSED_IN_HANDSHAKE,
+    ConfirmationRequest,
     ConnectionCore,
     Response,
 )
@@ -59,13 +60,23 @@ _CONNECTION_ERRORS = (
 class ResponseFuture:
     """The response to one request: pending, received or failed."""
 
-    __slots__ = ("_event", "error", "is_optional", "on_done", "response")
+    __slots__ = (
+        "_event",
+        "error",
+        "is_abandoned",
+        "is_optional",
+        "on_done",
+        "response",
+        "starts_by",
+    )
 
     def __init__(self, on_done: Callable[[], None] | None, *, is_optional: bool = False) -> None:
         self.is_optional = is_optional
+        self.is_abandoned = False
         self.response: Response | None = None
         self.error: ClientError | None = None
         self.on_done = on_done
+        self.starts_by = 0.0  # until when the broker may start the change that was confirmed
         self._event: anyio.Event | None = None
 
     @property
@@ -329,6 +340,9 @@ class AsyncConnection:
                             group.cancel_scope.cancel()
                 except BaseExceptionGroup as errors:
                     raise errors.exceptions[0] from None
+            if reply.starts_by and reply.response is None:
+                reply.is_abandoned = True
+                await anyio.sleep_until(min(reply.starts_by, wait.deadline))
             if reply.done:
                 return reply.message()
             needed = (one for one in self._replies.values() if one is reply or not one.is_optional)
@@ -393,6 +407,15 @@ class AsyncConnection:
             with socket.socket() as unconnected:
                 os.dup2(unconnected.fileno(), raw.fileno(), inheritable=False)
 
+    async def _confirm(self, stream: ByteStream, request: ConfirmationRequest) -> None:
+        """Tell the broker whether a request's caller still waits."""
+        reply = self._replies.get(request.correlation_id)
+        is_awaited = False
+        if reply is not None and not reply.is_abandoned:
+            reply.starts_by, is_awaited = anyio.current_time() + request.period_s, True
+        async with self._send_lock:
+            await stream.send(request.response(is_awaited=is_awaited))
+
     async def read(self) -> None:
         """Read responses until the connection closes."""
         stream = self._stream
@@ -405,6 +428,8 @@ class AsyncConnection:
                     reply = self._replies.pop(response.correlation_id, None)
                     if reply is not None:
                         reply.end(response, None)
+                while self.core.to_confirm:
+                    await self._confirm(stream, self.core.to_confirm.pop(0))
         except _CONNECTION_ERRORS as error:
             await self.close(reason_of(error))
         except ClientError as error:

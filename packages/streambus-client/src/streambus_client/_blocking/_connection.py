@@ -16,6 +16,7 @@ import math
 import selectors
 import socket
 import struct
+import time
 from typing import TYPE_CHECKING, Any, NoReturn
 
 from streambus_client._blocking._spin import BusyPoll, may_spin
@@ -88,6 +89,7 @@ class BlockingConnection:
         self._spin = BusyPoll() if may_spin() else None
         self._encrypt: Callable[[bytes], bytes] | None = None
         self._queued: bytes | memoryview = b""
+        self._starts_by = 0.0  # until when the broker may start the change that was confirmed
         self._written_bytes = 0  # by `send_queued`; other writes end before a wait begins
 
     def transfer(self) -> Transfer:
@@ -276,8 +278,14 @@ class BlockingConnection:
         """
         now = monotonic()
         wait = ResponseWait(now, self.core.reads, timeout_s, overdue_s, now + total_s)
+        self._starts_by = 0.0
         try:
             return self._wait_for_response(correlation_id, wait, gives_up)
+        except (ConnectionLostError, RequestTimedOutError):
+            self.close()
+            if (left_s := min(self._starts_by, wait.deadline) - monotonic()) > 0:
+                time.sleep(left_s)
+            raise
         except BaseException:
             self.close()
             raise
@@ -425,6 +433,12 @@ class BlockingConnection:
             elif responses := self.receive(wait_s):
                 return self._match_response(responses, correlation_id)
             now = monotonic()
+            while self.core.to_confirm:
+                request = self.core.to_confirm.pop(0)
+                self._starts_by = now + request.period_s
+                self.send_bytes(
+                    request.response(is_awaited=request.correlation_id == correlation_id)
+                )
             if now < wait.check_at:
                 continue
             if wait.has_expired(now, self.transfer()):

@@ -6,6 +6,8 @@ Rules:
     3. Correlation ids count up and wrap at 32 bits; a response with an unknown id is a protocol
        violation.
     4. After any error that this module raises the stream is out of sync: close the connection.
+    5. Before an administrative change starts, the broker asks whether its caller still waits. The
+       I/O layer responds, and does not retry a confirmed request within the period named.
 """
 
 from __future__ import annotations
@@ -66,6 +68,7 @@ a client that timed out earlier would miss the rejection and retry the same cred
 """
 
 _new_tuple = tuple.__new__
+_PERIOD_BYTES = 4
 _CORRELATION_MASK = 0xFFFFFFFF
 _RESPONSE, _ERROR = int(FrameFlags.RESPONSE), int(FrameFlags.ERROR)  # an int tests bits faster
 _TRACED = int(FrameFlags.TRACED)
@@ -77,6 +80,18 @@ class Response(NamedTuple):
     correlation_id: int
     message: Any
     error: ClientError | None
+
+
+class ConfirmationRequest(NamedTuple):
+    """Asks whether a request's caller still waits. If so, it may start within ``period_s``."""
+
+    correlation_id: int
+    period_s: float
+
+    def response(self, *, is_awaited: bool) -> bytes:
+        """Encode the response."""
+        flags = _RESPONSE if is_awaited else _RESPONSE | _ERROR
+        return encode_frame(ApiKey.HANDSHAKE, 0, flags, self.correlation_id, b"")
 
 
 class ConnectionCore:
@@ -99,6 +114,7 @@ class ConnectionCore:
         self._versions: dict[int, int] = {}
         self.broker: HandshakeResponse | None = None
         self.has_logged_in = False
+        self.to_confirm: list[ConfirmationRequest] = []  # filled by `receive`
         self.reads = 0  # counts the parts of long responses, and responses to the oldest request
         self.frame_bytes_max = FRAME_BYTES_MAX  # the request limit, set by the handshake
 
@@ -134,7 +150,7 @@ class ConnectionCore:
     def handshake(self) -> bytes:
         """Encode the handshake request, which must be sent first on a new connection."""
         request = HandshakeRequest(
-            f"{CLIENT_NAME}/{self._client_id}", __version__, self._cluster_id
+            f"{CLIENT_NAME}+confirm/{self._client_id}", __version__, self._cluster_id
         )
         correlation_id = self.next_id()
         api = APIS[ApiKey.HANDSHAKE]
@@ -212,12 +228,16 @@ class ConnectionCore:
             ) from error
         if not frames or frames[0].correlation_id == next(iter(self._waiting), None):
             self.reads += 1
-        return [*map(self._match_response, frames)]
+        return [*filter(None, map(self._match_response, frames))]
 
-    def _match_response(self, frame: Frame) -> Response:
-        expected = self._waiting.pop(frame.correlation_id, None)
+    def _match_response(self, frame: Frame) -> Response | None:
         if not frame.flags & _RESPONSE:
-            raise ProtocolViolationError(f"{self.address} sent a request instead of a response")
+            if frame.api != ApiKey.HANDSHAKE or len(frame.body) != _PERIOD_BYTES:
+                raise ProtocolViolationError(f"{self.address} sent a request instead of a response")
+            period_s = int.from_bytes(frame.body, "big") / 1000
+            self.to_confirm.append(ConfirmationRequest(frame.correlation_id, period_s))
+            return None
+        expected = self._waiting.pop(frame.correlation_id, None)
         try:
             if frame.flags & _ERROR:
                 problem = decode_message(ErrorResponse, frame.body, 0)

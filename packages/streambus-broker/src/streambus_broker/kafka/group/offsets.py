@@ -205,7 +205,7 @@ class OffsetCommit(DirectHandler):
             if wait_s:
                 await asyncio.sleep(wait_s)
             if wait_s or self._needs_guard(call):
-                with call.connection.guard_change():
+                with call.connection.guard_change(call.correlation_id):
                     await start_change(self.pipeline.confirm_majority)
                 call.connection.commit_checked_s = self.node.steady_s()
             if is_large := call.size_bytes >= LARGE_REQUEST_BYTES:
