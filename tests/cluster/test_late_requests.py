@@ -9,7 +9,14 @@ from streambus_broker.errors import UncertainError
 from streambus_broker.network.peers import PeerError
 from streambus_broker.testing import SimulatedCluster
 from streambus_client import AsyncAdmin, AsyncProducer
-from streambus_protocol import ApiKey, BackupPauseRequest, BackupPauseResponse
+from streambus_protocol import (
+    ApiKey,
+    BackupPauseRequest,
+    BackupPauseResponse,
+    ErrorCode,
+    LinkOffsetsRequest,
+    LinkResponse,
+)
 from tests.cluster.hosts import PORT
 from tests.support.late import carries
 
@@ -103,5 +110,27 @@ def test_late_resume_does_not_end_the_next_commit_pause(next_controller):
         began_s = cluster.now_s
         await cluster.machines[3].broker.coordinators.commit_gate.wait_open()
         assert cluster.now_s - began_s > 1.5
+
+    cluster.run(program, limit_s=60)
+
+
+def test_only_the_controller_may_store_a_links_offsets():
+    cluster = SimulatedCluster(1)
+
+    async def program():
+        former, receiver, controller = sorted(
+            cluster.machines.values(), key=lambda each: each.broker.quorum.is_controller
+        )
+
+        async def store(sender):
+            quorum, target = sender.broker.quorum, receiver.broker.quorum.node_id
+            request = LinkOffsetsRequest(quorum.node_id, 0, (), (), ())
+            try:
+                return (await quorum.transport.request(target, request, LinkResponse, 1)).error
+            except PeerError as error:
+                return error.code
+
+        assert await former.process.start(store, former) == ErrorCode.NOT_CONTROLLER
+        assert await controller.process.start(store, controller) == ErrorCode.NONE
 
     cluster.run(program, limit_s=60)
