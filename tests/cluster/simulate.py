@@ -4,6 +4,8 @@
 
 ``--tiered`` moves the records to an object store that fails, too.
 
+``--operators`` applies operator actions and lasting faults to that store.
+
 ``--progress`` keeps its faults in place, and checks that the clients finish their work anyway.
 
 ``--steady`` has each seed run for two virtual minutes under a load of about 200 operations a
@@ -20,6 +22,7 @@ from tests.cluster.progress import ProgressScenario
 from tests.cluster.scenario import Scenario
 from tests.cluster.shape import steady
 from tests.cluster.tiered import TieredScenario
+from tests.remote.operators import OperatorScenario
 from tests.support.seeds import simulate
 
 
@@ -31,6 +34,9 @@ def main(arguments: list[str]) -> int:
     if "--tiered" in arguments:
         rest = [each for each in arguments if each != "--tiered"]
         return simulate("cluster --tiered", TieredScenario, None, rest)
+    if "--operators" in arguments:
+        rest = [each for each in arguments if each != "--operators"]
+        return simulate("cluster --operators", OperatorScenario, None, rest)
     if "--progress" in arguments:
         rest = [each for each in arguments if each != "--progress"]
         return simulate("cluster --progress", ProgressScenario, None, rest)

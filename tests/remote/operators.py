@@ -9,10 +9,11 @@ import asyncio
 import contextlib
 import re
 import tempfile
-from collections import defaultdict
+from collections import Counter, defaultdict
 from dataclasses import replace
 from pathlib import Path
 from random import Random
+from types import SimpleNamespace
 
 from streambus_broker.backup.plan import NEWEST_MS
 from streambus_broker.backup.repository import Repository
@@ -65,7 +66,8 @@ def use_stores(cluster, stores):
 class OperatorScenario:
     """One run; see the module docstring."""
 
-    def __init__(self, seed):
+    def __init__(self, seed, _duration_s=None, *, keep_trace=False):
+        self._keep_trace = keep_trace
         self._seed, self._random = seed, Random(f"operators {seed}")
         self.steps = self._random.choices(_STEPS, k=6)
         self._disaster = ("recover", "unclean", "restore", "recover", None, None)[seed % 6]
@@ -87,7 +89,13 @@ class OperatorScenario:
             if self._disaster == "restore":
                 self._spare = Site(brokers=1, beside=site, **settings)
                 use_stores(self._spare, self._stores)
+            self.simulation = site.simulation
+            site.simulation.keep_trace = self._keep_trace
             site.run(self._program)
+        return SimpleNamespace(
+            virtual_s=site.now_s, acknowledged=self._count, consumed=0,
+            counts=Counter(self.steps), lines=site.simulation.lines,
+        )  # fmt: skip
 
     async def _program(self):
         await self._start()
@@ -243,6 +251,8 @@ class OperatorScenario:
         recover_disks(site.machines[3].disk, clock_ms=site.simulation.wall_clock_ms)
         site.start(3)
         await asyncio.sleep(2)
+        if brokers(site)[0].node.state.tier is None:  # a stopped store stays the former cluster's
+            self._url, self._left, self._aside = f"{URL}-recovered", set(), {}
         self._left |= self._local()
         await self._random.choice((self._start, self._write))()
 

@@ -9,14 +9,14 @@ from streambus_broker.controller.state_machine import plan
 from streambus_broker.errors import RefusedError
 from streambus_broker.log.retention import Expiry
 from streambus_broker.remote.manifest import Extent
-from streambus_broker.testing import SimulatedBucket
+from streambus_broker.testing import SimulatedBucket, first_failing_seed
 from streambus_broker.tiering.policy import Evidence, Verdict, expired_end, judge
 from streambus_client import AsyncProducer
 from streambus_client.errors import BrokerError
 from streambus_protocol import encode_batch
 from tests.links.sites import TOPIC, send_now
 from tests.recovery.test_tiered import KEEP_LOCAL, recover
-from tests.remote.operators import use_stores
+from tests.remote.operators import OperatorScenario, use_stores
 from tests.remote.reading import append, move
 from tests.remote.sites import TieredSite, numbered
 from tests.remote.support import (
@@ -94,6 +94,18 @@ async def test_taking_over_an_empty_store_uploads_the_local_records(site):
     site.bucket.objects.clear()
     assert (await site.admin("start_tiering", URL, take_over=True)).unresolved_count == 0
     assert len(site.objects("segment")) == 4
+
+
+@simulated()
+async def test_uploads_continue_in_an_empty_store_and_old_objects_may_return(site):
+    await site.fill(6)
+    lost = {name: site.bucket.objects[name] for name in sorted(site.objects())}
+    site.bucket.objects.clear()
+    assert (await site.admin("start_tiering", URL, take_over=True)).unresolved_count == 1
+    await site.offload(3)
+    site.bucket.objects.update(lost)
+    assert (await site.admin("start_tiering", URL)).unresolved_count == 0
+    await site.check()
 
 
 def test_a_replaced_key_file_stops_local_deletion(tmp_path):
@@ -275,3 +287,14 @@ def test_a_transaction_stays_ended_when_its_marker_leaves_the_disk():
         await site.write(b"later")
         await site.power_cut()
         assert site.log.transactions.stable_offset(3) == 3
+
+
+@pytest.mark.parametrize("seed", range(6))
+def test_operators_and_store_faults_leave_a_copy(seed):
+    assert OperatorScenario(seed).run().acknowledged
+
+
+def test_the_simulation_finds_a_deletion_without_evidence(monkeypatch):
+    monkeypatch.setattr("streambus_broker.tiering.audit.judge", lambda *_: Verdict.DELETE)
+    _, error = first_failing_seed(lambda seed: OperatorScenario(seed).run(), range(0, 90, 3))
+    assert "the last copy was deleted" in str(error)

@@ -146,11 +146,15 @@ class Audit:
         if log is not None and remote is None:
             evidence = evidence._replace(released_to=log.start_offset)
         check = _SegmentCheck(repository, partition, segments, log, self._unexplained.get(key, {}))
-        verdicts = {
-            name: await check.judge(name, stored[name], bound, evidence)
-            for name, bound in next_starts(stored).items()
-            if name in unused
-        }
+        try:
+            verdicts = {
+                name: await check.judge(name, stored[name], bound, evidence)
+                for name, bound in next_starts(stored).items()
+                if name in unused
+            }
+        except DamagedObjectError as error:
+            await self._report_damage(partition, error.name)
+            return {}
         kept = {name for name, each in verdicts.items() if each is not Verdict.DELETE}
         names = [name for name, each in verdicts.items() if each is Verdict.UNEXPLAINED]
         self._unexplained[key] = {name: check.ends[name] for name in names if name in check.ends}
@@ -161,7 +165,9 @@ class Audit:
     async def _report_damage(self, partition: Partition, lost: str) -> None:
         repository = await self._ownership.checked_repository(again=True)  # is it mounted?
         key = partition.record.partition_id
-        finding = Finding(DAMAGED, f"{lost} is lost, so no object of {partition} is deleted")
+        finding = Finding(
+            DAMAGED, f"{lost} is lost or corrupt, so no object of {partition} is deleted"
+        )
         if self.held.get(key) != finding:
             await self._replicas.ask_leader(partition, repair=True)
         await self._hold(repository, key, finding)

@@ -60,7 +60,9 @@ class Deletion:
             try:
                 with context.retried_later():
                     repository = await self._ownership.checked_repository(again=True)
-                    if await self._hold_claim(repository, tier):
+                    async with self._ownership.claiming:
+                        is_held = await self._hold_claim(repository, tier)
+                    if is_held:
                         await self._delete_unreferenced(repository)
             except STORE_ERRORS as error:
                 problem = f"the store cannot be used: {error}"

@@ -12,6 +12,7 @@ Rules:
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import hashlib
 import json
@@ -84,9 +85,14 @@ class Claim(NamedTuple):
 
 
 class Ownership:
-    """Reads and writes the owner and the claims. Every request may raise `STORE_ERRORS`."""
+    """Reads and writes the owner and the claims. Every request may raise `STORE_ERRORS`.
+
+    Attributes:
+        claiming: Held from listing the claims until the next is written.
+    """
 
     def __init__(self, context: TierContext) -> None:
+        self.claiming = asyncio.Lock()
         self._context = context
         self._node = context.node
         self._checked: TierRepository | None = None
@@ -156,6 +162,10 @@ class Ownership:
 
     async def acquire(self, url: str, repository: TierRepository, *, take_over: bool) -> bytes:
         """Check a store for `tier start`, and claim it if needed; return the last claim's token."""
+        async with self.claiming:
+            return await self._acquire(url, repository, take_over=take_over)
+
+    async def _acquire(self, url: str, repository: TierRepository, *, take_over: bool) -> bytes:
         is_new = not await self.has_owner(repository)
         names, tier = await claim_names(repository), self._node.state.tier
         is_in_use = tier is not None and tier.url == url

@@ -55,7 +55,7 @@ async def rebuild(
     segments = list(clip(segments, start, before.end_offset))
     gaps = _gaps(found, max(start, before.start_offset), before.end_offset)
     wrong = [f"{partition}: offsets {low} to {end - 1} {_MISSING}" for low, end in gaps]
-    if segments != work.listed and (found or start > before.start_offset):
+    if segments != work.listed:  # even without a stored segment, so that uploads continue
         offsets = f"offsets {max(start, before.start_offset)} to {before.end_offset - 1}"
         if not await work.commit(segments):
             return [], [*wrong, f"{partition}: the manifest of {offsets} {_CHANGED}"]
@@ -132,11 +132,13 @@ class Rebuild:
     async def survey(self, epochs: Iterable[tuple[int, int]]) -> list[Extent]:
         """Cover the remote log with segments, stored ones if possible, given a replica's epochs."""
         remote, key = self._remote, self._name.partition_id
+        cuts = *self._node.state.truncations.get(key, ()), *self._partition.link_cuts(), *epochs
+        ends = {end for _, end in _gaps(self._present(), remote.start_offset, remote.end_offset)}
         for name, parts in reversed(self.stored.items()):
-            if parts.kind == MANIFEST and not self._known:
+            is_ours = replaced_from(parts.leader_epoch, cuts, parts.offset) == parts.offset
+            if parts.kind == MANIFEST and (not self._known or (is_ours and parts.offset in ends)):
                 await self._read_manifest(name)
-        cuts = *self._node.state.truncations.get(key, ()), *self._partition.link_cuts()
-        found = await self._find_segments([*cuts, *epochs, *self._epochs])
+        found = await self._find_segments([*cuts, *self._epochs])
         segments = _filled(_filled(self._present(), found, remote), self.listed, remote)
         folder = partition_folder(key)
         lost = [
@@ -169,7 +171,8 @@ class Rebuild:
             with contextlib.suppress(*OBJECT_ERRORS):
                 segments += [e async for e in self._repository.segments(Manifest(older=(older,)))]
         segments += manifest.segments
-        self._epochs, self._known = manifest.epochs, {each.name: each for each in segments}
+        self._epochs = tuple(sorted({*self._epochs, *manifest.epochs}))
+        self._known = {each.name: each for each in segments} | self._known
         return segments
 
     async def _find_segments(self, starts: list[tuple[int, int]]) -> list[Extent]:
@@ -191,7 +194,7 @@ class Rebuild:
         """The leader epochs, from the manifest and from the batches that it does not cover."""
         known = (each.end_offset for each in segments if each.name in self._known)
         covered = self._remote.end_offset if self.listed else max(known, default=0)
-        starts = {epoch: start for epoch, start in self._epochs if start < covered}
+        starts = {epoch: start for epoch, start in reversed(self._epochs) if start < covered}
         for segment in (each for each in segments if each.name not in self._known):
             with contextlib.suppress(*OBJECT_ERRORS):  # readers and `tier verify` report it
                 for part in await self._repository.read_index(segment):

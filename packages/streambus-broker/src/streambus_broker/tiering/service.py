@@ -31,7 +31,7 @@ from streambus_broker.tiering.upload import Uploader, upload_start
 from streambus_protocol import ErrorCode
 
 if TYPE_CHECKING:
-    from collections.abc import Container
+    from collections.abc import Container, Iterable
 
     from streambus_broker.environment import Environment
     from streambus_broker.jobs import Jobs
@@ -67,6 +67,7 @@ class TieringService:
         self.replicas = Replicas(context)
         self._audit = Audit(context, self._ownership, self.replicas)
         self._offload = Offload(context, self._ownership)
+        self._is_resumed = False  # until a start has searched the store after a suspension
         self._starting = asyncio.Lock()
         self.counters, self.problems = context.counters, context.problems
         self.reader = RemoteReader(
@@ -166,11 +167,28 @@ class TieringService:
             if count := sum(left.get(each) != wrong[each] for each in wrong):
                 done.append(f"the leaders of {count} partitions have uploaded lost records again")
             wrong = left
-        await self._audit.load_held(repository)
-        for key in sorted({*await self._audit.partition_ids(repository), *self._audit.held}):
-            await self._audit.review(key)
-        unresolved = {*wrong, *(key for key, finding in self._audit.held.items() if finding)}
+        self._is_resumed = is_resumed = (
+            self._is_resumed or take_over or bool(tier and tier.is_suspended)
+        )
+        try:
+            await self._review(repository, wrong, is_resumed=is_resumed)
+        except STORE_ERRORS as error:
+            detail = f"tiered storage runs, but its check has failed; repeat the command: {error}"
+            raise RefusedError(ErrorCode.INVALID_REQUEST, detail) from error
+        held, self._is_resumed = self._audit.held, False
+        if is_resumed and (count := sum(each is None for each in held.values())):
+            done.append(f"the leaders of {count} partitions did not respond; repeat the command")
+        unresolved = {*wrong, *(key for key, finding in held.items() if finding or is_resumed)}
         return [*done, *(line for lines in wrong.values() for line in lines)], len(unresolved)
+
+    async def _review(
+        self, repository: TierRepository, ids: Iterable[int], *, is_resumed: bool
+    ) -> None:
+        """Update the findings; search the whole store if another cluster may have written to it."""
+        await self._audit.load_held(repository)
+        others = await self._audit.partition_ids(repository) if is_resumed else ()
+        for key in sorted({*ids, *others, *self._audit.held}):
+            await self._audit.review(key)
 
     async def _move(self, url: str, target: TierRepository, take_over: bool) -> bool:
         """Replace the store with its copy; return False if the target is no copy."""
