@@ -63,7 +63,6 @@ class Feature(Enum):
     PARTIAL_FAILURES = 7, "leaders and in-sync sets avoid slow disks and broken routes"
     TIERED_STORAGE = 7, "tiered storage"
 
-    NUMBERED_REQUESTS = 8, "transaction markers and offset commits are ordered by a number"
     TIER_MOVES = 8, "a verified copy replaces the store of tiered storage"
     TIERED_POLICY = 8, "a new default cleanup policy never compacts tiered topics"
 
