@@ -42,7 +42,8 @@ class Confirmations:
         while True:
             self.receive(correlation_id, is_confirmed=False)  # the client has reused the id
             sent_s = loop.time()
-            response = self._waiting[correlation_id] = loop.create_future()
+            response: asyncio.Future[bool] = loop.create_future()
+            self._waiting[correlation_id] = response
             self._send(encode_frame(ApiKey.HANDSHAKE, 0, 0, correlation_id, period_ms.to_bytes(4)))
             while not response.done():
                 await asyncio.wait([response], timeout=_SILENCE_S_MAX)

@@ -248,8 +248,8 @@ class ProducerShell(SendingClient):
                 # This was the first attempt, so the batch is not in the log.
                 sequencer.on_rejected(fast_path.where, error.code)
                 stamp = None
-            if isinstance(result, tuple):
-                return result
+        if not isinstance(result, _Failure):
+            return result
         return self._send_slow_path(
             fast_path, value, key, headers, timestamp_ms, sequencer, stamp, result
         )
