@@ -18,6 +18,7 @@ from streambus_broker.coordinators.shard import Group
 from streambus_broker.errors import RefusedError
 from streambus_broker.network.peers import PeerError
 from streambus_protocol import (
+    COORDINATION_PARTITIONS,
     COORDINATION_TOPIC,
     ErrorCode,
     QueueResult,
@@ -45,6 +46,7 @@ SUCCESS = QueueResult(0, None)
 _TIMEOUT_S = 5.0
 _REPORT_WAIT_S = 4.0
 _READS_MAX = 16
+"""The limit is per coordinator, so that an unavailable one delays no other."""
 _REQUEST_PAGES = 256
 
 
@@ -59,7 +61,7 @@ class StateStore:
         self._transport = transport
         self._jobs = jobs
         self._unreported: dict[tuple[str, int], float] = {}  # deleted partitions, and since when
-        self._reads = asyncio.Semaphore(_READS_MAX)
+        self._reads = [asyncio.Semaphore(_READS_MAX) for _ in range(COORDINATION_PARTITIONS)]
         self._unsent: dict[int, list[tuple[QueueStateChange, asyncio.Future[QueueResult]]]] = {}
 
     async def ask_leader(
@@ -101,7 +103,7 @@ class StateStore:
             raise unknown_group_error(owner.group)
         request = ReadQueueStateRequest(self._node.config.node_id, owner, first_page, create)
         number = coordination_partition(owner.group)
-        async with self._reads:
+        async with self._reads[number]:
             return await self.ask_leader(COORDINATION_TOPIC, number, request, self.serve_read)
 
     def write(self, change: QueueStateChange) -> asyncio.Future[QueueResult]:
