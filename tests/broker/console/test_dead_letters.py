@@ -73,6 +73,17 @@ def test_dead_letter_is_replayed_once(broker, by_command):
         assert [each.value for each in islice(consumer, 3)] == [b"poison", b"poison", b"end"]
 
 
+def test_records_of_the_console_are_not_dated_by_a_clock_that_is_behind(broker):
+    node, browser = broker.broker.node, Browser(broker.http_address)
+    true_ms = node.clock_ms() + 30 * 86_400_000
+    node.loop.call_soon_threadsafe(node.time.resume_from, true_ms)
+    assert browser.send("replay", **LETTER, sure="1").status == 303
+    assert browser.send("write", name="orders", value="x", partition="1", sure="1").status == 303
+    with Consumer(broker.address, "orders", start="earliest") as consumer:
+        _, *written = islice(consumer, 3)
+    assert [each.timestamp_ms > true_ms - 1000 for each in written] == [True, True]
+
+
 def test_replay_of_anything_else_is_refused(broker):
     browser = Browser(broker.http_address)
     for wrong in (

@@ -47,11 +47,15 @@ class AsyncDelegatedAdmin(AsyncAdmin):
     Args:
         send: called with a broker's id (None for any broker) and a message of
             ``streambus_protocol``; returns the response, or raises a ``ClientError``.
+        now_ms: returns the timestamp for replayed records; None uses the wall clock.
         **options: as for ``AsyncAdmin``.
     """
 
-    def __init__(self, send: _Send, **options: Any) -> None:
+    def __init__(
+        self, send: _Send, *, now_ms: Callable[[], int] | None = None, **options: Any
+    ) -> None:
         super().__init__(_BOOTSTRAP, **options)
+        self._now_ms = now_ms or self._now_ms
         self._pool = _DelegatingPool(self._session, self._tasks, send)
         self._runner = AsyncRunner(type(self).__name__, self._session, self._pool, self._tasks)
         self._check_open, self._run = self._runner.check_open, self._runner.run

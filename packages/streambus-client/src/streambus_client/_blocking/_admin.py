@@ -82,7 +82,7 @@ from streambus_client._health.survey import cluster_health
 from streambus_client._options import ClientOptions, wall_clock_ms
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping, Sequence
+    from collections.abc import Callable, Iterable, Mapping, Sequence
     from datetime import timedelta
     from random import Random
 
@@ -166,6 +166,7 @@ class Admin(Client):
                 security=security,
             )
         )
+        self._now_ms: Callable[[], int] = wall_clock_ms
 
     def create_topic(
         self,
@@ -644,7 +645,7 @@ class Admin(Client):
 
         replay = Replay(
             self._session,
-            wall_clock_ms,
+            self._now_ms,
             group,
             topic_name(topic),
             letter=letter,

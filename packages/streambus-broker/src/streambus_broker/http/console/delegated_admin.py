@@ -49,7 +49,10 @@ async def delegated_admin(page: PageRequest) -> AsyncIterator[AsyncDelegatedAdmi
     """Open an admin client for a page's caller; its errors leave the block as `RefusedError`."""
     try:
         async with AsyncDelegatedAdmin(
-            partial(_send, page), client_id="streambus-console", request_timeout_ms=_TIMEOUT_MS
+            partial(_send, page),
+            now_ms=page.broker.node.time.arrival_ms,
+            client_id="streambus-console",
+            request_timeout_ms=_TIMEOUT_MS,
         ) as admin:
             yield admin
     except ClientError as error:

@@ -56,7 +56,7 @@ async def _write_record(page: PageRequest, form: Mapping[str, str], sure: bool) 
     batch = encode_batch(
         [value],
         None if key is None else [key],
-        base_timestamp_ms=page.now_ms,
+        base_timestamp_ms=page.broker.node.time.arrival_ms(),
         flat_headers=[flatten_headers(headers)] if headers else None,
     )
     check_settings(page.broker.node, topic, batch)
