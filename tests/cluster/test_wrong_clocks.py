@@ -184,3 +184,41 @@ def test_a_delayed_job_is_on_time_during_a_jump_of_the_only_clock(wrong_ms):
         assert 0 <= world.now_ms - due_ms < 100
 
     simulate(scenario, brokers=1)
+
+
+@pytest.mark.parametrize(
+    ("start_days", "expired"),
+    [((8, 9), 1), ((1, 2, 8, 9), 1), ((1, 400), 0), ((400, 400), 0), ((400, 0, 401), 0),
+     ((400, 1, 401), 0)],
+)  # fmt: skip
+def test_a_broker_that_only_runs_briefly_expires_by_the_time_of_its_last_run(start_days, expired):
+    cluster = new_cluster(1)
+
+    async def program():
+        async with admin_of(cluster) as admin, producer_of(cluster) as producer:
+            await admin.create_topic("t")
+            await producer.send("t", b"v")
+            await asyncio.sleep(3)
+            for day in start_days:
+                cluster.kill(1)
+                cluster.set_clock(1, day * DAY_MS)
+                cluster.start(1)
+                await cluster.ready()
+                await asyncio.sleep(3)
+            assert (await admin.offsets("t"))[0].earliest == expired
+
+    cluster.run(program)
+
+
+def test_scrubbing_continues_after_a_clock_was_ahead():
+    cluster = SimulatedCluster(1, brokers=1, scrub_interval_ms=1000)
+
+    async def program():
+        scrubber = cluster.machines[1].broker.scrubber
+        for skew_ms in (400 * DAY_MS, 0):
+            cluster.set_clock(1, skew_ms)
+            await asyncio.sleep(5)
+            age_ms = cluster.simulation.wall_clock_ms() + skew_ms - scrubber.last_completed_ms
+            assert 0 <= age_ms < 5000
+
+    cluster.run(program)

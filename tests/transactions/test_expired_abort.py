@@ -101,3 +101,16 @@ def test_abort_is_kept_for_a_week_of_running_time_across_failovers():
                 known.apply(entry)
         hours += 1
     assert hours == 7 * 24
+
+
+def test_outcome_expires_at_a_broker_that_restarts_every_ten_minutes():
+    known, runs = state.Transactions(), 0
+    for entry in state.end(known, 7, now_ms=0, commit=True, wrote=False):
+        known.apply(entry)
+    while known.by_id and runs < 100:
+        expiry = OutcomeExpiry()
+        for now_s in range(0, 601, 60):
+            for entry in expiry.advance(known, now_s):
+                known.apply(entry)
+        runs += 1
+    assert 6 <= runs <= 12

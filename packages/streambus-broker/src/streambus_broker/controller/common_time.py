@@ -134,6 +134,7 @@ class ClusterClock:
         self._jumped_at_ms = self._follows_at_ms = self._held_until_ms = self._read_at_ms
         self._wall_offset_ms = (unmocked_ms() or wall_ms()) - self._read_at_ms
         self._jump_ms = 0  # the sum of the jumps that are not adopted yet
+        self._doubted_ms = self._lasted_ms = 0  # see `resume_from`
         self._agreed: TimeRange | None = None
         self._reports: dict[int, TimeRange] = {}
         self._cached: tuple[int, TimeRange] | None = None  # a wall-clock time, and the range then
@@ -149,8 +150,8 @@ class ClusterClock:
         """The earliest plausible time, by which data expires; None while nothing may expire."""
         if self._agreed is None or self._unmocked_ms() is not None:
             return None
-        if self._steady_ms() < self._held_until_ms and not self._agreed.is_confirmed:
-            return None
+        if self._is_held():
+            return min(self._lasted_ms, self._plausible().earliest_ms) or None
         return self._plausible().earliest_ms
 
     def now_ms(self) -> int:
@@ -217,16 +218,32 @@ class ClusterClock:
 
     def certain_ms(self) -> int | None:
         """The time to store for `resume_from`; None while it is in doubt."""
-        return self.earliest_ms() if self._plausible().width_ms <= _SKEW_MS else None
+        is_in_doubt = self._is_held() or self._plausible().width_ms > _SKEW_MS
+        return None if is_in_doubt else self.earliest_ms()
 
-    def resume_from(self, stored_ms: int) -> None:
-        """Compare the clock at the start with a time of the broker's previous run."""
-        gap_ms = self._wall_offset_ms + self._read_at_ms - stored_ms
+    def doubted_ms(self) -> int:
+        """The time of a start that may have followed a jump, for `resume_from`; 0 for none."""
+        return self._doubted_ms if self._is_held() and not self._jump_ms else 0
+
+    def resume_from(self, stored_ms: int, doubted_ms: int = 0) -> None:
+        """Compare the clock at the start with the last `certain_ms` and `doubted_ms`.
+
+        A doubted time has lasted once a later start is well past it. So a broker that only runs
+        briefly still expires data, one run late.
+        """
+        now_ms = self._wall_offset_ms + self._read_at_ms
+        gap_ms, doubted_for_ms = now_ms - stored_ms, now_ms - doubted_ms
         if gap_ms < -TOLERANCE_MS:
             self._jump_ms = gap_ms
         elif gap_ms > _DOWNTIME_MS_MAX:
             self._held_until_ms = self._read_at_ms + SETTLE_MS_MIN
+            self._lasted_ms = doubted_ms if doubted_for_ms >= SETTLE_MS_MIN else 0
+            self._doubted_ms = doubted_ms if 0 <= doubted_for_ms < SETTLE_MS_MIN else now_ms
         self._cached = None
+
+    def _is_held(self) -> bool:
+        is_confirmed = self._agreed is not None and self._agreed.is_confirmed
+        return not is_confirmed and self._steady_ms() < self._held_until_ms
 
     # --- keepalives ----------------------------------------------------------------------------
 

@@ -322,8 +322,9 @@ class Scrubber:
             StorageError: A file cannot be read.
         """
         node, config = self._node, self._node.config
-        due_ms = self.last_completed_ms + config.scrub_interval_ms
-        if config.scrub_interval_ms == NEVER or node.clock_ms() < due_ms or not node.is_caught_up:
+        # A clock that was ahead may have dated the last scrub.
+        is_due = abs(node.clock_ms() - self.last_completed_ms) >= config.scrub_interval_ms
+        if config.scrub_interval_ms == NEVER or not is_due or not node.is_caught_up:
             return
         if node.storage.error is not None:
             return

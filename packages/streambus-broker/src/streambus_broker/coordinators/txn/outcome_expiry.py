@@ -5,10 +5,13 @@ outcome earlier, a repeated commit would be reported as aborted, and a client up
 commit the second half of an aborted transaction.
 
 A coordinator therefore counts how long it has held each outcome, and stores that age now and then.
-A restart or a failover loses the rest, which only delays the expiry.
+A restart or a failover loses the rest, which only delays the expiry. A new coordinator stores ages
+more often, so that outcomes also expire at a broker that never runs for long.
 """
 
 from __future__ import annotations
+
+import math
 
 from streambus_broker.coordinators.entries import Entry
 from streambus_broker.coordinators.txn import state
@@ -23,10 +26,13 @@ class OutcomeExpiry:
 
     def __init__(self) -> None:
         self._ended_s: dict[int, float] = {}
+        self._began_s = math.inf
 
     def advance(self, transactions: state.Transactions, now_s: float) -> list[Entry]:
         """Return the entries that delete outcomes or store their ages; ``now_s`` is monotonic."""
         before, self._ended_s, entries = self._ended_s, {}, []
+        self._began_s = min(self._began_s, now_s)
+        unstored_ms_max = min(max(1, (now_s - self._began_s) * 1000 / 2), _UNSTORED_MS_MAX)
         for each, value in transactions.by_id.items():
             if value.reused or each in transactions.incomplete:
                 continue
@@ -37,6 +43,6 @@ class OutcomeExpiry:
                 entries.append(Entry(state.key_of(each), None))
                 continue
             self._ended_s[each] = ended_s
-            if age_ms - value.age_ms >= min(keep_ms // _STORES_MIN, _UNSTORED_MS_MAX):
+            if age_ms - value.age_ms >= min(keep_ms // _STORES_MIN, unstored_ms_max):
                 entries.append(Entry(state.key_of(each), value._replace(age_ms=age_ms)))
         return entries
