@@ -90,6 +90,7 @@ def test_retry_after_eviction_expiry_and_restart(play):
             await site.send(producer)
         await asyncio.sleep(20)
         assert site.node.producer_limits.count == 0
+        assert await site.send() == 0
         await site.restart()
 
     play(story, producers_max=10, producer_idle_ms_max=1_000)

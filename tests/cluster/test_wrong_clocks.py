@@ -8,10 +8,11 @@ from streambus_broker import broker
 from streambus_broker.controller import common_time
 from streambus_broker.objects.sealing import LOGS
 from streambus_broker.testing import SimulatedCluster
-from streambus_client import AsyncAdmin, AsyncProducer, TopicPartition
+from streambus_client import AsyncAdmin, AsyncConsumer, AsyncProducer, TopicPartition
 from tests.queues.raw import simulate
 from tests.remote.support import TIERED, start_tiering, tiered_cluster, until, until_remote
 from tests.support.simulated_backups import URL
+from tests.transactions.test_late_markers import Writer
 
 DAY_MS = 86_400_000
 GROUPS = [f"group-{number}" for number in range(12)]
@@ -108,6 +109,44 @@ def test_a_single_broker_adopts_a_lasting_jump():
             assert all(each.earliest for each in await admin.offsets("create_time"))
             assert not await admin.list_groups()
             assert not await skewed(admin)
+
+    cluster.run(program)
+
+
+def test_tombstones_expire_only_after_a_jump_has_lasted():
+    cluster = new_cluster(1)
+
+    async def program():
+        async with admin_of(cluster) as admin, producer_of(cluster) as producer:
+            config = {"cleanup_policy": "compact", "max_compaction_lag_ms": 1000}
+            await admin.create_topic("t", config=config)
+            for key, value in ((b"a", b"v"), (b"a", None), (b"b", b"v")):
+                await producer.send("t", value, key=key)
+        await asyncio.sleep(4)
+        cluster.set_clock(1, 400 * DAY_MS)
+        for wait_s, values in ((4, [None, b"v"]), (35, [b"v"])):
+            await asyncio.sleep(wait_s)
+            async with AsyncConsumer(cluster.address, "t", start="earliest") as consumer:
+                assert [each.value for each in await consumer.poll(timeout=3)] == values
+
+    cluster.run(program)
+
+
+def test_transactional_ids_expire_only_after_a_jump_has_lasted():
+    cluster = new_cluster(1)
+
+    async def program():
+        async with admin_of(cluster) as admin:
+            await admin.create_topic("t")
+            await admin.reset_group("creates the coordination log", {})
+        writer = Writer(cluster, "t")
+        await writer.send(b"v")
+        await writer.end(commit=True)
+        coordinator = cluster.machines[1].broker.coordinators.for_group("t")
+        cluster.set_clock(1, 400 * DAY_MS)
+        for wait_s, names in ((4, ["t"]), (35, [])):
+            await asyncio.sleep(wait_s)
+            assert list(coordinator.shard.transactions.producers) == names
 
     cluster.run(program)
 

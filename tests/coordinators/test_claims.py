@@ -225,6 +225,15 @@ def test_static_member_regains_its_assignment() -> None:
         commit(coordinator, "one", at(mine[0], 9))
 
 
+def test_restarted_static_member_numbers_its_commits_anew() -> None:
+    coordinator = group_of(1)
+    for member_id, offset, sequence in (("one", 5, 9), ("two", 6, 1)):
+        (epoch,) = joined(coordinator, member_id, "left")
+        commit(coordinator, member_id, at(epoch, offset)._replace(sequence=sequence))
+        assert offsets(coordinator) == [offset]
+        coordinator.sessions.by_member[member_id].disconnected_s = 1.0
+
+
 def test_duplicate_live_static_member_is_refused() -> None:
     coordinator = group_of(1)
     joined(coordinator, "one", "left")
