@@ -9,6 +9,8 @@ import os
 import sys
 import traceback
 from collections import Counter
+from dataclasses import replace
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
@@ -42,7 +44,10 @@ def simulate(
         "--duration", type=float, default=duration_s, help="virtual seconds of faults"
     )
     parser.add_argument("--trace", action="store_true", help="print the events of --seed")
+    parser.add_argument("--late", action="store_true", help="deliver some writes seconds late")
     options = parser.parse_args(arguments)
+    if options.late:
+        scenario, run = partial(_with_late_delivery, scenario), None
     if options.seed is not None:
         return _check_determinism(scenario, options.seed, options.duration, trace=options.trace)
     tally = Tally()
@@ -68,6 +73,13 @@ def simulate(
         if counts:
             print(f"{title}: " + ", ".join(f"{kind} {n}" for kind, n in counts.most_common()))
     return 8 if tally.failed else 0
+
+
+def _with_late_delivery(scenario: Callable[..., Any], *arguments: Any, **options: Any) -> Any:
+    run = scenario(*arguments, **options)
+    network = run.simulation.network
+    network.use(replace(network.faults, late_probability=0.003, late_s_max=4.0))
+    return run
 
 
 def _cpu_s() -> float:

@@ -645,7 +645,7 @@ class SimulatedNetwork:
         for transport in list(self.transports):
             if transport.process is process:
                 self.transports.pop(transport)
-                transport.lost = True
+                transport.lost = transport._closing = True
                 transport._discard_unsent()
                 if reset:
                     transport._send_reset(0.0)
