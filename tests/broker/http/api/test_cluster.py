@@ -138,6 +138,10 @@ def test_a_new_reader_starts_without_an_unavailable_partition(cluster):
     with api.follow("t", start="earliest", timeout_ms=3000) as events:
         assert values(events.records(2)) == ["0", "2"]
         assert events.problem()["message"].startswith("partition 1: ")
+    status, page = api.get("t", start="latest", timeout_ms=3000)
+    assert (status, page.get("records"), page.get("more")) == (200, [], True)
+    api.post("t", [{"value": "new", "partition": 0}])
+    assert values(api.get("t", cursor=page["cursor"])[1]["records"]) == ["new"]
 
 
 @pytest.mark.parametrize("start", ["e", "l", "t1"])

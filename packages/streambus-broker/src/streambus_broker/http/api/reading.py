@@ -208,7 +208,9 @@ async def _find_stops(gateway: Gateway, cursor: Cursor) -> dict[int, int]:
     cursor.start(found)
     positions, at_ms = cursor.positions, LATEST if until_ms is None else until_ms
     stops = await _find_offsets(gateway, list(positions), at_ms, errors)
-    if errors and all(positions[at].offset >= stop for at, stop in stops.items()):
+    # A new reader needs its cursor: a retry would resolve "latest" again, and skip records.
+    is_new = bool(stops) and gateway.query["cursor"] is None
+    if errors and not is_new and all(positions[at].offset >= stop for at, stop in stops.items()):
         raise errors.popitem()[1]
     if end_offset is not None:
         return {at: min(stop, end_offset) for at, stop in stops.items()}
