@@ -85,6 +85,33 @@ def test_gathered_sends_of_a_transaction_keep_their_order():
         assert site.values() == values
 
 
+def test_transaction_follows_the_submitted_records_of_its_keys_only():
+    @play()
+    async def _(site):
+        delay = site.delay()
+        await site.producer.submit("t", b"0", key=b"k")
+        await until(lambda: delay.caught)
+        async with site.producer.transaction() as tx:
+            await tx.send("t", b"other", key=b"other")
+        asyncio.get_running_loop().call_later(0.2, delay.release)
+        async with site.producer.transaction() as tx:
+            await asyncio.gather(tx.send("t", b"1", key="k"), tx.send_many("t", [b"2"], ["k"]))
+        assert site.values() == [b"other", b"0", b"1", b"2"]
+
+
+@pytest.mark.parametrize("call", ["send", "send_many", "partition"])
+def test_blocking_transaction_follows_a_submitted_record(call, address, new_topic):
+    topic = new_topic()
+    with Producer(address, linger_ms=20_000) as producer:
+        first = producer.submit(topic, b"", key="k")
+        with producer.transaction() as tx:
+            if call == "send_many":
+                tx.send_many(topic, [b""], ["k"])
+            else:
+                tx.send(topic, b"", **({"key": "k"} if call == "send" else {"partition": 0}))
+    assert first.result().offset == 0
+
+
 def test_gathered_send_neither_lingers_nor_fails_with_its_neighbour():
     @play(linger_ms=60_000)
     async def _(site):

@@ -7,6 +7,7 @@ import logging
 from functools import partial
 from typing import TYPE_CHECKING, Any, Self, overload
 
+from streambus_client._aio._futures import wait_for_all
 from streambus_client._aio._member import AsyncMemberClient
 from streambus_client._aio._primitives import (
     IS_ASYNC,
@@ -18,6 +19,7 @@ from streambus_client._aio._primitives import (
 )
 from streambus_client._aio._producer_shell import AsyncProducerShell
 from streambus_client._aio._signal import Signal
+from streambus_client._arguments import validate_partition
 from streambus_client._callbacks import run_callbacks
 from streambus_client._group.dead_letters import (
     REASSIGNMENT_ERRORS,
@@ -27,6 +29,8 @@ from streambus_client._group.dead_letters import (
 from streambus_client._group.letter_format import dead_letter_forms
 from streambus_client._group.transaction_input import TransactionInput, check_may_wait
 from streambus_client._network.operations import WriteOutcome
+from streambus_client._producer.core import validate_columns, validate_record
+from streambus_client._producer.earlier_records import EarlierRecords
 from streambus_client._producer.transactions import (
     NO_OFFSETS,
     TransactionCore,
@@ -40,6 +44,7 @@ from streambus_client.errors import (
     InvalidArgumentError,
     OtherProcessError,
     RecordTooLargeError,
+    RequestTimedOutError,
     TransactionAbortedError,
     TransactionStateError,
 )
@@ -69,6 +74,8 @@ class AsyncTransactionClient(AsyncProducerShell):
         self._delivery_timeout_s = producer._options.delivery_timeout_s
         super().__init__(producer._client_options, transactional_options(producer._options))
         self._plain_sends = producer._plain_sends
+        self._plain_batches, self._plain_sender = producer._core.accumulator, producer._background
+        self._plain_lock = producer._lock
 
     def _init_process_state(self) -> None:
         super()._init_process_state()
@@ -100,6 +107,36 @@ class AsyncTransactionClient(AsyncProducerShell):
         with self._lock:
             self._core.accumulator.close_all()  # the buffer is full: send the held batches
         await super()._wait_for_space(size_bytes)
+
+    def earlier_records(self) -> EarlierRecords | None:
+        """The owning producer's undelivered records; None if there are none."""
+        if self._plain_batches.empty:
+            return None
+        if not IS_ASYNC:  # noqa: SIM102 - the generator resolves whole statements
+            if self._plain_sender.in_background_thread():  # a callback cannot wait for its sender
+                return None
+        with self._plain_lock:
+            return EarlierRecords(self._plain_batches.pending())
+
+    async def follow(
+        self,
+        earlier: EarlierRecords,
+        topic: str,
+        keys: Sequence[bytes | None],
+        partition: int | None,
+    ) -> None:
+        """Wait until the earlier records of these keys are delivered, or have failed."""
+        partition = None if partition is None else validate_partition(partition)
+        with self._plain_lock:
+            if not (outcomes := earlier.incomplete(topic, keys, partition)):
+                return
+            self._plain_batches.close_all()
+        self._plain_sender.start_or_wake()
+        completed = self._plain_sender.batch_completed
+        wait = partial(wait_for_all, outcomes, completed, self._delivery_timeout_s)
+        if not await self._in_order(topic, wait):
+            late = RequestTimedOutError("an earlier record of this key is not acknowledged yet")
+            raise late._with_outcome(maybe_written=False)
 
     async def take_turn(self, ticket: Signal) -> None:
         """Wait until the earlier transactions have ended; ``pass_turn`` must follow."""
@@ -209,6 +246,7 @@ class AsyncTransaction:
         self._consumer = consumer
         self._consume = consume
         self._consumption: TransactionInput | None = None
+        self._earlier: EarlierRecords | None = None
         self._core = client.transactions
         self._thread: int | None = None
         self._state = _NOT_BEGUN  # why `send` is refused; empty within the block
@@ -229,6 +267,7 @@ class AsyncTransaction:
         if group is not None:
             check_may_wait(group, self._consume)
         try:
+            self._earlier = client.earlier_records()
             await client.take_turn(self._ticket)
             with client._lock:
                 self._is_active = True
@@ -299,6 +338,10 @@ class AsyncTransaction:
             if delay_ms is not None:
                 headers = await self._client._delayed(topic, headers, delay_ms)
                 self._check()
+            if self._earlier is not None:
+                validate_record(topic, value, key, None)
+                await self._client.follow(self._earlier, topic, (key,), partition)
+                self._check()
             # Checked again after every wait: a late record would join the next transaction.
             await self._client._submit(
                 topic, value, key, partition, headers, timestamp_ms, self._check
@@ -348,6 +391,9 @@ class AsyncTransaction:
             headers = None
             if isinstance(topic, ReadableTopic):
                 topic, values, keys, headers = await self._client._encode_many(topic, values, keys)
+            if self._earlier is not None:
+                values, keys = validate_columns(topic, values, keys)
+                await self._client.follow(self._earlier, topic, keys or (), partition)
             await self._client._submit_many(
                 topic, values, keys, partition, headers, timestamp_ms, self._check
             )
@@ -428,7 +474,7 @@ class AsyncTransaction:
 
     async def _release(self) -> None:
         """Release producer and consumer, even if a signal handler interrupted a step."""
-        client = self._client
+        client, self._earlier = self._client, None
         if self._is_active:
             client._plain_sends.leave()
             self._notify_consumer(None)

@@ -10,6 +10,8 @@ import logging
 from functools import partial
 from typing import TYPE_CHECKING, Any, Self, overload
 
+from streambus_client._arguments import validate_partition
+from streambus_client._blocking._futures import wait_for_all
 from streambus_client._blocking._member import MemberClient
 from streambus_client._blocking._primitives import (
     Mutex,
@@ -29,6 +31,8 @@ from streambus_client._group.dead_letters import (
 from streambus_client._group.letter_format import dead_letter_forms
 from streambus_client._group.transaction_input import TransactionInput, check_may_wait
 from streambus_client._network.operations import WriteOutcome
+from streambus_client._producer.core import validate_columns, validate_record
+from streambus_client._producer.earlier_records import EarlierRecords
 from streambus_client._producer.transactions import (
     NO_OFFSETS,
     TransactionCore,
@@ -42,6 +46,7 @@ from streambus_client.errors import (
     InvalidArgumentError,
     OtherProcessError,
     RecordTooLargeError,
+    RequestTimedOutError,
     TransactionAbortedError,
     TransactionStateError,
 )
@@ -71,6 +76,8 @@ class TransactionClient(ProducerShell):
         self._delivery_timeout_s = producer._options.delivery_timeout_s
         super().__init__(producer._client_options, transactional_options(producer._options))
         self._plain_sends = producer._plain_sends
+        self._plain_batches, self._plain_sender = producer._core.accumulator, producer._background
+        self._plain_lock = producer._lock
 
     def _init_process_state(self) -> None:
         super()._init_process_state()
@@ -97,6 +104,35 @@ class TransactionClient(ProducerShell):
         with self._lock:
             self._core.accumulator.close_all()  # the buffer is full: send the held batches
         super()._wait_for_space(size_bytes)
+
+    def earlier_records(self) -> EarlierRecords | None:
+        """The owning producer's undelivered records; None if there are none."""
+        if self._plain_batches.empty:
+            return None
+        if self._plain_sender.in_background_thread():  # a callback cannot wait for its sender
+            return None
+        with self._plain_lock:
+            return EarlierRecords(self._plain_batches.pending())
+
+    def follow(
+        self,
+        earlier: EarlierRecords,
+        topic: str,
+        keys: Sequence[bytes | None],
+        partition: int | None,
+    ) -> None:
+        """Wait until the earlier records of these keys are delivered, or have failed."""
+        partition = None if partition is None else validate_partition(partition)
+        with self._plain_lock:
+            if not (outcomes := earlier.incomplete(topic, keys, partition)):
+                return
+            self._plain_batches.close_all()
+        self._plain_sender.start_or_wake()
+        completed = self._plain_sender.batch_completed
+        wait = partial(wait_for_all, outcomes, completed, self._delivery_timeout_s)
+        if not self._in_order(topic, wait):
+            late = RequestTimedOutError("an earlier record of this key is not acknowledged yet")
+            raise late._with_outcome(maybe_written=False)
 
     def take_turn(self, ticket: Signal) -> None:
         """Wait until the earlier transactions have ended; ``pass_turn`` must follow."""
@@ -179,6 +215,7 @@ class Transaction:
         self._consumer = consumer
         self._consume = consume
         self._consumption: TransactionInput | None = None
+        self._earlier: EarlierRecords | None = None
         self._core = client.transactions
         self._thread: int | None = None
         self._state = _NOT_BEGUN  # why `send` is refused; empty within the block
@@ -197,6 +234,7 @@ class Transaction:
         if group is not None:
             check_may_wait(group, self._consume)
         try:
+            self._earlier = client.earlier_records()
             client.take_turn(self._ticket)
             with client._lock:
                 self._is_active = True
@@ -267,6 +305,10 @@ class Transaction:
             if delay_ms is not None:
                 headers = self._client._delayed(topic, headers, delay_ms)
                 self._check()
+            if self._earlier is not None:
+                validate_record(topic, value, key, None)
+                self._client.follow(self._earlier, topic, (key,), partition)
+                self._check()
             # Checked again after every wait: a late record would join the next transaction.
             self._client._submit(topic, value, key, partition, headers, timestamp_ms, self._check)
         finally:
@@ -313,6 +355,9 @@ class Transaction:
             headers = None
             if isinstance(topic, ReadableTopic):
                 topic, values, keys, headers = self._client._encode_many(topic, values, keys)
+            if self._earlier is not None:
+                values, keys = validate_columns(topic, values, keys)
+                self._client.follow(self._earlier, topic, keys or (), partition)
             self._client._submit_many(
                 topic, values, keys, partition, headers, timestamp_ms, self._check
             )
@@ -387,7 +432,7 @@ class Transaction:
 
     def _release(self) -> None:
         """Release producer and consumer, even if a signal handler interrupted a step."""
-        client = self._client
+        client, self._earlier = self._client, None
         if self._is_active:
             client._plain_sends.leave()
             self._notify_consumer(None)
