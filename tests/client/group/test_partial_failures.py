@@ -7,8 +7,10 @@ import pytest
 
 from streambus_broker.testing import SimulatedCluster
 from streambus_client import AsyncAdmin, AsyncConsumer, AsyncProducer, Timestamp, TopicPartition
-from streambus_client.errors import ClientError
+from streambus_client._consumer.progress import SHARED_RANGES_MAX
+from streambus_client.errors import BrokerError, ClientError, TransactionStateError
 from streambus_protocol import ApiKey
+from tests.remote.support import until
 from tests.support.late import carries
 
 
@@ -130,3 +132,107 @@ def test_a_failed_commit_says_whether_it_may_be_stored(lost):
         assert raised.value.maybe_written == (lost is not ApiKey.PRODUCE)
 
     run(cluster, scenario, group="g", start="earliest")
+
+
+async def abort(producer, consumer, records=None):
+    with suppress(ValueError):
+        async with producer.transaction(consumer, records=records):
+            raise ValueError
+
+
+@pytest.mark.parametrize("then", ["retry", "done", "read", "empty block", "read in a block"])
+def test_an_aborted_record_of_an_iteration_is_redelivered_unless_finished(then):
+    async def scenario(producer, consumer):
+        record, found = await anext(consumer), []
+        await abort(producer, consumer)
+        await abort(producer, consumer)
+        if then == "done":
+            consumer.done(record)
+        elif then != "read":
+            async with producer.transaction(consumer) as tx:
+                if then == "retry":
+                    await tx.send("t", b"output")
+                elif then == "read in a block":
+                    found = await drain(consumer)
+            assert tx.committed
+        found += await drain(consumer)
+        assert found.count((record.partition, 0)) == (then not in ("retry", "done"))
+        assert found.count((record.partition, 1)) == 1
+
+    run(SimulatedCluster(1, brokers=1), scenario, group="g", start="earliest")
+
+
+@pytest.mark.parametrize("cause", ["unknown outcome", "commit"])
+def test_a_retry_whose_record_was_given_up_is_refused(cause):
+    cluster = SimulatedCluster(1, brokers=1)
+
+    async def scenario(producer, consumer):
+        await anext(consumer)
+        if cause == "commit":
+            await abort(producer, consumer)
+            await consumer.commit()
+        else:
+            cluster.simulation.network.delay_next(carries(ApiKey.END_TRANSACTION))
+            with pytest.raises(TimeoutError):
+                async with asyncio.timeout(0.5), producer.transaction(consumer):
+                    pass
+        with pytest.raises(TransactionStateError, match="poll again"):
+            async with producer.transaction(consumer) as tx:
+                await tx.send("t", b"output")
+
+    run(cluster, scenario, group="g", start="earliest")
+
+
+async def read_first_partition(producer, consumer, count):
+    await (await producer.submit_many("t", [b""] * (count - 2), partition=0))
+    records = []
+    while len(records) < count:
+        records += [each for each in await consumer.poll(count, 5) if each.partition == 0]
+    return records
+
+
+def test_a_partial_retry_passes_no_aborted_record():
+    async def scenario(producer, consumer):
+        records = await read_first_partition(producer, consumer, 3)
+        await abort(producer, consumer, records[:2])
+        for named, commits in ((records[::2], False), (records[:1], True), (records[1:], True)):
+            async with producer.transaction(consumer, records=named) as tx:
+                pass
+            assert tx.committed is commits
+
+    run(SimulatedCluster(1, brokers=1), scenario, group="g", start="earliest", commit="manual")
+
+
+def test_ranges_beyond_the_limit_are_refused_and_reported_until_they_fit():
+    async def scenario(producer, consumer):
+        records = await read_first_partition(producer, consumer, 2 * SHARED_RANGES_MAX + 4)
+        for record in records[1::2]:
+            consumer.done(record)
+        await until(lambda: consumer.health().state == "stalled")
+        with pytest.raises(BrokerError, match="finished ranges") as raised:
+            async with producer.transaction(consumer, records=records[:1]):
+                pass
+        assert not raised.value.maybe_written
+        async with producer.transaction(consumer, records=records[::2]):
+            pass
+        assert (await consumer.committed())["t", 0] == len(records)
+        await asyncio.sleep(3)
+        assert consumer.health().state == "reading"
+
+    run(SimulatedCluster(1, brokers=1), scenario, group="g", start="earliest", commit="manual")
+
+
+def test_a_silent_leader_interrupts_a_new_consumer_only_briefly():
+    cluster = SimulatedCluster(1)
+
+    async def scenario(producer, consumer):
+        cluster.simulation.network.partition(cluster.process("any").host, cluster.machines[3].name)
+        for _ in range(12):
+            await producer.send("t", b"new", partition=0)
+            assert await asyncio.wait_for(consumer.poll(timeout=5), 3)
+            await asyncio.sleep(1)
+        cluster.heal()
+        await asyncio.sleep(5)
+        assert (1, 0) in await drain(consumer)
+
+    run(cluster, scenario, start="earliest")

@@ -16,6 +16,7 @@ from streambus_client._consumer.fetcher import Fetcher
 from streambus_client._consumer.offsets import epoch_end, is_temporary, list_offsets, try_offsets
 from streambus_client._network.operations import (
     RESPONSE_TIMEOUT_S,
+    Call,
     Operation,
     Pause,
     Session,
@@ -27,7 +28,7 @@ from streambus_client._network.operations import (
 from streambus_client._options import ConsumerOptions, Start, check_start
 from streambus_client._types import Timestamp, TopicPartition
 from streambus_client.errors import ClientError, InvalidArgumentError, error_for, no_partition
-from streambus_protocol import EARLIEST, LATEST, ErrorCode
+from streambus_protocol import EARLIEST, LATEST, ErrorCode, MetadataRequest
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -39,6 +40,8 @@ if TYPE_CHECKING:
 
 POLL_PATIENCE_S = 0.2
 """How long a poll waits for a partition whose lookup has just begun to fail."""
+_UNPROBED_EVERY = 16
+"""One in this many lookups skips the probe, which a very slow leader would never pass."""
 
 
 class ConsumerCore:
@@ -299,7 +302,15 @@ class ConsumerCore:
         refusals: dict[str, ClientError] = {}
         for address, queries in by_leader.items():
             began = self.session.clock()
-            results = yield from self._ask(address, queries, [waiting[each][0] for each in queries])
+            readers = [waiting[each][0] for each in queries]
+            if silence := (yield from self._probe(address, readers)):
+                for reader in readers:
+                    cluster.mark_stale(reader.where.topic)
+                    if reader.generation == waiting[reader.where][1]:
+                        self.fetcher.lookup_failed(reader, silence, began + FAILOVER_S)
+                        failed.append(reader)
+                continue
+            results = yield from self._ask(address, queries, readers)
             now = self.session.clock()
             # After a long timeout, the other partitions are read for as long.
             retry_from = now + (now - began if now - began > FAILOVER_S else 0.0)
@@ -318,6 +329,23 @@ class ConsumerCore:
         for topic, error in refusals.items():
             self.fetcher.metadata_failed([topic], error, self.session.clock())
         return failed
+
+    def _probe(
+        self, address: Address, readers: list[PartitionReader]
+    ) -> Operation[ClientError | None]:
+        """Before a long timeout can hold up other partitions, check for a silent leader."""
+        failures = min(each.backoff.failures for each in readers)
+        is_idle = all(each.start is not None for each in self.fetcher.readers.values())
+        if failures < 2 or failures % _UNPROBED_EVERY == 0 or is_idle:
+            return None
+        began = self.session.clock()
+        try:
+            yield Call(address, MetadataRequest(()), RESPONSE_TIMEOUT_S)
+        except ClientError as error:
+            if error.retriable and self.session.clock() - began > POLL_PATIENCE_S:
+                self.session.cluster.note_response(address, came=False)
+                return error
+        return None
 
     def _ask(
         self, address: Address, queries: dict[TopicPartition, int], readers: list[PartitionReader]

@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, NamedTuple, Protocol
 from streambus_client._backoff import FAILOVER_S
 from streambus_client._consumer.membership import READ, ClaimState, Membership
 from streambus_client._consumer.polled import PolledRecords
-from streambus_client._consumer.progress import UNKNOWN
+from streambus_client._consumer.progress import UNKNOWN, Progress
 from streambus_client._group.hazards import Hazard, Hazards
 from streambus_client._group.health import HandlerStatus, describe_error
 from streambus_client._group.requests import (
@@ -95,7 +95,7 @@ class GroupCore:
         hazards: warns about calls that may lose or repeat records.
         has_passed_records: whether the program has read past unfinished records since its last
             transaction or commit.
-        is_poll_aborted: whether several records of the last poll were given up after an abort.
+        is_poll_aborted: whether the records of the last poll were given up after an abort.
         transaction_input: the records read in the open transaction; None outside a transaction.
         is_delivering: whether records have been dequeued but the I/O layer has not yet confirmed
             their delivery to the application.
@@ -120,7 +120,7 @@ class GroupCore:
         self._aborted: dict[Claim, list[int]] = {}
         self._retried: set[Claim] = set()  # their aborted records are not redelivered yet
         self._unstarted: dict[Claim, bool] = {}  # whether `store_starts` has tried each
-        self.is_poll_aborted = False
+        self.is_poll_aborted = self._is_held = False
         self.hazards = Hazards(core.session.warn, manual=options.manual)
         self.has_passed_records = False
         self.is_run_stopped = False
@@ -445,7 +445,7 @@ class GroupCore:
                 claim.progress.mark_done(start, stop)
             claim.end_processing(now)
             del self._in_progress[0]  # no call in between, at which a signal handler could raise
-        self._polled, self.is_poll_aborted = None, False
+        self._polled, self.is_poll_aborted, self._is_held = None, False, False
 
     @property
     def loop(self) -> PollIteration | None:
@@ -510,6 +510,20 @@ class GroupCore:
         if (loop := self.loop) is not None:
             loop.continue_while(self._may_process)
 
+    def hold_aborted(self, span: Span) -> None:
+        """Keep an aborted transaction's only record in progress, for a retry or for `done`."""
+        self._is_held = True
+        self.mark_aborted([span])
+        self._in_progress.append(span)
+
+    def may_retry(self) -> bool:
+        """Whether a transaction can still commit the record of `hold_aborted`."""
+        return (
+            self._is_held
+            and self.has_unfinished()
+            and all(self.membership.owns(span.claim) for span in self._in_progress)
+        )
+
     def _may_process(self, record: Record) -> bool:
         claim = self.claim_in_progress(record)
         return claim is not None and record.offset <= self._first_aborted(claim)
@@ -529,16 +543,21 @@ class GroupCore:
         for claim in self._aborted:
             if (first := self._first_aborted(claim)) == math.inf:
                 continue
-            starts = [start for each, start, stop in spans if each is claim and stop > first]
-            if min(starts) > first if starts else reads_on:
-                return claim
+            own = [(start, stop) for each, start, stop in spans if each is claim]
+            last = math.inf if reads_on else max((stop for _, stop in own), default=0)
+            if first < last:
+                after = Progress(*claim.progress.after(own))
+                if any(at < last and not after.is_finished(at) for at in self._aborted[claim]):
+                    return claim
         return None
 
     def rewind_aborted(self, now: float) -> None:
         """After `mark_aborted`, redeliver the unfinished records instead of finishing them."""
         if not self._aborted:
             return
-        self.is_poll_aborted = self.count_in_progress() > 1
+        self.is_poll_aborted = self.count_in_progress() > 1 or (
+            self._is_held and self.has_unfinished()
+        )
         self._retried = {each for each in self._retried if self.membership.owns(each)}
         self._retried.update(claim for claim, offsets in self._aborted.items() if offsets)
         for claim in self._aborted:

@@ -197,6 +197,8 @@ def commit(
         yield Pause(_COMMIT_POLL_S)
     ready = dict(membership.pending_commits(only))
     if not ready:
+        if only is None:  # a transaction may have stored the rest
+            membership.commit_problem = None
         return False
     try:
         membership.committing = True

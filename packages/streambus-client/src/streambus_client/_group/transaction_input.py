@@ -50,6 +50,7 @@ class TransactionInput:
     """
 
     _has_polled: bool
+    _is_retry = False
     _overtaken: Claim | None
     redelivers = True
     """Whether records of an aborted transaction are redelivered, so no error is needed."""
@@ -65,7 +66,9 @@ class TransactionInput:
     def begin(self) -> None:
         """Start adding the consumer's records to the transaction."""
         group = self._group
-        group.rewind_aborted(group.session.clock())
+        self._is_retry = group.may_retry()
+        if not self._is_retry:
+            group.rewind_aborted(group.session.clock())
         if group.count_in_progress() > 1:
             group.hazards.report(Hazard.SEVERAL_INPUTS)
         group.transaction_input = self
@@ -74,12 +77,19 @@ class TransactionInput:
         """Handle a poll that the application makes inside the transaction block."""
         if not in_any_block():
             self._group.hazards.report(Hazard.FOREIGN_POLL)
+        self._cancel_retry()
         self._group.check_loop()
         if not self._has_polled:
             self.take()
             self._overtaken = self._group.find_overtaken(self._spans, reads_on=True)
         self._has_polled = True
         self.take()
+
+    def _cancel_retry(self) -> None:
+        """Redeliver the aborted record: a block that polls, or writes nothing, is not its retry."""
+        if self._is_retry:
+            self._group.rewind_aborted(self._group.session.clock())
+            self._is_retry = False
 
     def _is_inferred(self) -> bool:
         """Whether the records were neither named nor polled inside the block."""
@@ -115,6 +125,8 @@ class TransactionInput:
             group.recover(group.session.clock())
         if self._has_polled:
             group.check_loop()
+        if not has_output:
+            self._cancel_retry()
         self.take()
         if (
             has_output
@@ -167,7 +179,13 @@ class TransactionInput:
         group.has_passed_records = False
         if not committed and type(self) is TransactionInput and self._is_inferred():
             self.take()
-            group.is_poll_aborted |= sum(stop - start for _, start, stop in self._spans) > 1
+            count = sum(stop - start for _, start, stop in self._spans)
+            if count == 1 and committed is not None:
+                group.hold_aborted(self._spans[0])
+                self._spans = []
+                self._end(now)
+                return
+            group.is_poll_aborted |= count > 0
         if committed is None:
             self.on_unknown_outcome(now)
         elif committed:
