@@ -21,7 +21,7 @@ def check(log, followed=""):
     ("log", "followed", "anomaly"),
     [
         ("aab", "", "stored twice"),
-        ("abd", "", "torn transaction"),
+        ("dab", "", "torn transaction"),
         ("a", "", "lost write"),
         ("abc", "", "failed but stored"),
         ("ba", "", "out of order"),
