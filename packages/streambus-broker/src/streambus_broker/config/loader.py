@@ -100,11 +100,8 @@ def load_config(
 
 def read_fallbacks(environment: Mapping[str, str], written: Mapping[str, object]) -> dict[str, str]:
     """Return the fallback settings that apply below a settings file with the ``written`` values."""
-    found = {
-        name.removeprefix(FALLBACK_PREFIX).lower(): value
-        for name, value in environment.items()
-        if name.startswith(FALLBACK_PREFIX)
-    }
+    names = {key: f"{FALLBACK_PREFIX}{key.upper()}" for key in settings_of(BrokerConfig)}
+    found = {key: environment[name] for key, name in names.items() if name in environment}
     if written.get("listen") not in (None, found.get("listen")):
         found.pop("advertise", None)  # it has the fallback listener's port
     return found

@@ -9,7 +9,7 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
 
 ENVIRONMENT_PREFIX = "STREAMBUS_"
-FALLBACK_PREFIX = "STREAMBUS_FALLBACK_"
+FALLBACK_PREFIX = f"{ENVIRONMENT_PREFIX}FALLBACK_"
 
 _OTHER_READERS = ("brokers", "cache", "client_rack", "profile")
 """The ``STREAMBUS_`` variables that the command line and the single-file launcher read."""
@@ -30,7 +30,7 @@ def read_environment(
         key = name.removeprefix(ENVIRONMENT_PREFIX).lower()
         if key in known:
             found[key] = value
-        elif not _has_other_reader(key, value):
+        elif key.removeprefix("fallback_") not in known and not _has_other_reader(key, value):
             from difflib import get_close_matches
 
             near = get_close_matches(key, [*known, *_OTHER_READERS], n=1, cutoff=0.7)
@@ -46,7 +46,7 @@ def read_environment(
 def _has_other_reader(key: str, value: str) -> bool:
     return (
         key in _OTHER_READERS
-        or key.startswith(("test_", "fallback_"))
+        or key.startswith("test_")
         or re.fullmatch(_SERVICE_LINK, key) is not None
         or (key.endswith("port") and value.startswith(("tcp://", "udp://", "sctp://")))
     )
