@@ -9,7 +9,7 @@ import pytest
 from streambus_broker.testing import SimulatedCluster
 from streambus_client import Admin, AsyncAdmin, AsyncProducer, Producer, Topic
 from streambus_client._network.connection import ConnectionCore
-from streambus_client.errors import ClientError, RecordTooLargeError
+from streambus_client.errors import ClientError, RecordTooLargeError, RequestTimedOutError
 from streambus_protocol import ApiKey, BatchFlags, decode_columns, iterate_batches
 from tests.remote.reading import leader
 from tests.remote.support import until
@@ -168,6 +168,36 @@ def test_only_a_record_that_was_sent_may_be_written(call):
             with pytest.raises(ClientError) as failed:
                 await attempt
             assert failed.value.maybe_written is (attempt is stored)
+
+
+def test_gathered_sends_time_out_like_a_single_one():
+    @play(delivery_timeout_ms=500)
+    async def _(site):
+        await site.write("send", b"")
+        for _ in range(9):
+            site.delay()
+        sends = [site.write("send", b"") for _ in range(3)]
+        errors = await asyncio.gather(*sends, return_exceptions=True)
+        assert [type(each) for each in errors] == [RequestTimedOutError] * 3
+
+
+def test_partly_refused_call_may_be_written():
+    @play()
+    async def _(site):
+        with pytest.raises(RecordTooLargeError) as refused:
+            await (await site.producer.submit_many("t", [b"small", bytes(2**21)]))
+        assert (site.values(), refused.value.maybe_written) == ([b"small"], True)
+
+
+def test_record_in_flight_at_close_may_be_written():
+    @play()
+    async def _(site):
+        delay = site.delay(response=True)
+        future = await site.producer.submit("t", b"stored")
+        await until(lambda: delay.caught)
+        with suppress(ClientError):
+            await site.producer.close(0)
+        assert (await future.exception()).maybe_written
 
 
 def test_stored_batch_is_not_split_after_the_limit_was_lowered():

@@ -160,7 +160,8 @@ class AsyncSendingClient(AsyncEncodingClient):
         if isinstance(error, ClientError) and not error.maybe_written:
             return False
         with self._lock:
-            self._submitted = True
+            if not IS_ASYNC:
+                self._submitted = True
             self._core.sender.fences.add(where, Fence(sequencer, {key: blocked_thread()}))
         return True
 

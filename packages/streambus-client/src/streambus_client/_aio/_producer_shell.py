@@ -23,7 +23,10 @@ from streambus_client._producer.core import (
 )
 from streambus_client._types import RecordMetadata
 from streambus_client.errors import (
+    ClientError,
+    DeliveryTimedOutError,
     PartitionNotFoundError,
+    RequestTimedOutError,
 )
 
 if TYPE_CHECKING:
@@ -50,6 +53,16 @@ class _Sends:
         self.slots = anyio.Semaphore(_CONCURRENT_SENDS_MAX)
         self.sequencers: set[Sequencer] = set()
         self.id_requests = 0
+
+
+async def _as_direct_send(future: AsyncSendFuture) -> RecordMetadata:
+    """Wait for a batched send; at its deadline, raise the last failure, as a direct send does."""
+    try:
+        return await future
+    except DeliveryTimedOutError as error:
+        last = error.__cause__
+        failure = last if isinstance(last, ClientError) else RequestTimedOutError(str(error))
+        raise failure._with_outcome(maybe_written=error.maybe_written) from failure.__cause__
 
 
 class AsyncProducerShell(AsyncSendingClient):
@@ -101,6 +114,7 @@ class AsyncProducerShell(AsyncSendingClient):
         # Unacknowledged requests stay in order only on one connection, so they join no batch.
         token = key if order_key is not None and self._options.acks else object()
         if token in sends.records or self._core.must_queue(where, fence):
+            follows_submit = self._submitted and self._core.accumulator.has_batches(where)
             while not (self._closing or self._core.accumulator.has_room(size_bytes)):
                 wait = partial(self._wait_for_space, size_bytes)
                 await self._in_order(topic, wait, (order_key,))
@@ -123,7 +137,8 @@ class AsyncProducerShell(AsyncSendingClient):
                 self._wake_after_interruption()
                 raise
             origin = queued.outcome, where, timestamp_ms, self._background.batch_completed
-            return await AsyncSendFuture._at(index, origin)
+            future = AsyncSendFuture._at(index, origin)
+            return await (future if follows_submit else _as_direct_send(future))
         topic_id = self._session.cluster.topic_id(topic)
         record = self._single_record(where, value, key, flat_headers, timestamp_ms, topic_id)
         self._end_call(topic)
