@@ -1,7 +1,10 @@
 """A sink that starts while a partition is offline writes the others, and that one later."""
 
+import pytest
+
 from streambus_broker import EmbeddedBroker
 from streambus_client import TopicPartition
+from streambus_connect._runtime.checkpoints import checkpoint_topic
 from tests.connect.events import SINK, Events, numbers
 from tests.connect.pipeline import Pipeline
 from tests.connect.test_sink_runtime import ORDERED
@@ -59,3 +62,34 @@ def test_an_offline_partition_pauses_only_its_own_merged_topic(tmp_path):
             running.wait(lambda: running.status.is_healthy)
             running.stop()
     assert events.values() == numbers(4)
+
+
+@pytest.mark.parametrize("kind", [SINK, ORDERED, "tests.connect.faulty_plugins:DiscardingSink"])
+def test_a_new_sink_does_not_wait_for_an_offline_partition(kind, tmp_path):
+    events = Events(tmp_path)
+    settings = {"path": events.path} if kind in (SINK, ORDERED) else {}
+    with EmbeddedBroker() as first, Pipeline(first, tmp_path) as pipeline:
+        admin, start = pipeline.admin, {"two": {"1": 1}}
+        sink = pipeline.sink(type=kind, topics=["t*"], initial_position=start, **settings)
+        for topic in ("t", "two"):
+            admin.create_topic(topic, partitions=2, replication_factor=1)
+        pipeline.produce("t", [b"0"])
+        pipeline.produce("two", [b"1"], partition=0)
+        pipeline.produce("two", [b"9", b"2"], partition=1)
+        second = {"node_id": 2, "join": first.address, "data_dir": str(tmp_path / "second")}
+        admin.reset_group("other", {})  # one broker of two could not create the internal topics
+        admin.create_topic(
+            checkpoint_topic("out"), partitions=1, config={"cleanup_policy": "compact"}
+        )
+        with EmbeddedBroker(**second):
+            wait_until(lambda: len(first.broker.node.state.live_brokers) == 2)
+            admin.reassign({TopicPartition("two", 1): (2,)})
+            wait_until(lambda: admin.describe_topic("two").partitions[1].replicas == (2,))
+        wait_until(lambda: first.broker.node.state.topics["two"].partitions[1].leader < 0)
+        (running := pipeline.start(sink)).wait_for_records(1 if kind == ORDERED else 2)
+        running.wait(lambda: not running.status.is_healthy)
+        with EmbeddedBroker(**second):
+            running.wait_for_records(3)
+            running.wait(lambda: not running.status.tables)
+            running.stop()
+    assert not settings or sorted(events.values()) == numbers(3)

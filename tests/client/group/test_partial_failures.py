@@ -236,3 +236,38 @@ def test_a_silent_leader_interrupts_a_new_consumer_only_briefly():
         assert (1, 0) in await drain(consumer)
 
     run(cluster, scenario, start="earliest")
+
+
+def test_a_group_is_described_without_its_offline_partition():
+    cluster = SimulatedCluster(1)
+
+    async def scenario(*_):
+        async with AsyncAdmin(cluster.address, random=cluster.random) as admin:
+            await admin.reset_group("g", {TopicPartition("t", n): 1 for n in (0, 1)})
+            cluster.kill(3)
+            await asyncio.sleep(6)
+            group = await asyncio.wait_for(admin.describe_group("g"), 5)
+        assert [each.lag for each in group.partitions] == [1, None]
+
+    run(cluster, scenario)
+
+
+def test_a_seek_back_overwrites_an_unconfirmed_commit():
+    cluster = SimulatedCluster(1, brokers=1)
+
+    async def scenario(_, consumer):
+        await drain(consumer)
+        await consumer.seek("t", 0, 0)
+        await consumer.commit()
+        records = await consumer.poll(timeout=5)
+        consumer.done(records[1])
+        delay = cluster.simulation.network.delay_next(carries(ApiKey.COMMIT_OFFSETS))
+        await until(lambda: delay.caught)
+        await consumer.seek("t", 0, 0)
+        await asyncio.sleep(20)
+        delay.release()
+        await asyncio.sleep(1)
+        async with AsyncAdmin(cluster.address, random=cluster.random) as admin:
+            assert (await admin.describe_group("g")).partitions[0].finished_beyond == 0
+
+    run(cluster, scenario, group="g", start="earliest", commit="manual")

@@ -15,6 +15,7 @@ from streambus_client._arguments import (
     validate_partitions,
     validate_str,
 )
+from streambus_client._backoff import FAILOVER_S
 from streambus_client._consumer.offsets import list_offsets
 from streambus_client._group.requests import request_coordinator
 from streambus_client._network.operations import (
@@ -269,7 +270,8 @@ def _consumer_partitions(
 ) -> Operation[tuple[GroupPartitionInfo, ...]]:
     queries = {TopicPartition(each.topic, each.partition): LATEST for each in group.partitions}
     try:
-        end_offsets = yield from list_offsets(session, queries, deadline)
+        online = yield from _without_offline(session, queries, deadline)
+        end_offsets = yield from list_offsets(session, online, deadline)
     except BrokerError:  # a topic was deleted meanwhile: its offsets are deleted
         end_offsets = {}
     markers = yield from _count_markers(session, group, end_offsets, deadline)
@@ -285,6 +287,19 @@ def _consumer_partitions(
         _partition_info(each, end_offsets.get(where), ages_ms.get(where), markers.get(where, 0))
         for each, where in zip(group.partitions, queries, strict=True)
     )
+
+
+def _without_offline(
+    session: Session, queries: dict[TopicPartition, int], deadline: float
+) -> Operation[dict[TopicPartition, int]]:
+    """Leave out the partitions that still have no leader after a failover, unless all have none."""
+    until = min(deadline, session.clock() + FAILOVER_S)
+    with suppress(ClientError):
+        for where in queries:
+            yield from leader(session, where, until)
+        return queries
+    yield from refresh_metadata(session, sorted({where.topic for where in queries}), deadline)
+    return {x: at for x, at in queries.items() if session.cluster.leader(x) is not None} or queries
 
 
 def _queue_partitions(

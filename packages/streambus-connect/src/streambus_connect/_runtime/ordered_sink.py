@@ -57,21 +57,23 @@ class OrderedAttempt(Attempt):
 
     def run(self) -> None:
         """Run until the task is stopped, or an error ends the attempt."""
-        self._task.blocked_topics = set()
         with self._reader:
             super().run()
 
     def _on_assigned(self, partitions: list[TopicPartition]) -> None:
         wanted = [each for each in partitions if self._options.reads(each.topic)]
         owned = [each.topic for each in wanted if each.partition == 0]
-        starts = self._extend(available_offsets(self._task.admin, *owned))
+        every = list(available_offsets(self._task.admin, *owned))
+        waiting = {TopicPartition(each.topic, 0) for each in self._unstartable(every)}
+        starts = self._extend(x for x in every if TopicPartition(x.topic, 0) not in waiting)
+        self._set_deferred(self._deferred.difference(wanted) | waiting)
         self._seek_group(starts | self._stored([x for x in wanted if x.topic not in owned]))
         self._consumer.pause()
         self._survey_at = 0
 
     def _on_revoked(self, partitions: list[TopicPartition]) -> None:
         topics = {each.topic for each in partitions if each.partition == 0}
-        super()._on_revoked([each for each in self._read if each.topic in topics])
+        super()._on_revoked([x for x in (*self._read, *self._deferred) if x.topic in topics])
         for topic in topics:
             self._mergers.pop(topic, None)
         self._task.blocked_topics = self._task.blocked_topics - topics
@@ -151,7 +153,8 @@ class OrderedAttempt(Attempt):
         for where in full ^ self._paused:
             (self._reader.pause if where in full else self._reader.resume)(where)
         self._paused, self._unmerged_bytes, self._merge_at = full, 0, math.inf
-        self._task.blocked_topics = {x for x in self._mergers if None in self._ends[x].values()}
+        blocked = {x for x in self._mergers if None in self._ends[x].values()}
+        self._task.blocked_topics = blocked | {each.topic for each in self._deferred}
         if self._mergers:
             self._schedule_merge()
 
@@ -164,7 +167,8 @@ class OrderedAttempt(Attempt):
             if TopicPartition(topic.name, 0) in self._read
             for partition in range(topic.partition_count)
         )
-        assigned = self._consumer.assignment()
+        waiting = {each.topic for each in self._deferred}
+        assigned = [each for each in self._consumer.assignment() if each.topic not in waiting]
         if others := [x for x in assigned if x not in self._read and self._options.reads(x.topic)]:
             done = {where for where, x in group_partitions(self._task).items() if x.lag == 0}
             self._commit(self._stored([each for each in others if each not in done]))

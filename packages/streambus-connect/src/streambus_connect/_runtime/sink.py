@@ -30,6 +30,7 @@ if TYPE_CHECKING:
     from streambus_connect._runtime.task import Task
 
 _POLL_S = 0.2
+_DEFERRED_RETRY_S = 2.0
 _IDLE_INTERVAL_S = 10
 """How often an idle sink stores positions that have moved over transaction markers."""
 _RECORD_OVERHEAD_BYTES, _BATCH_OVERHEAD_BYTES = 100, 500
@@ -61,6 +62,8 @@ class Attempt:
         self._buffer: list[RecordColumns] = []
         self._buffer_bytes = 0
         self._flush_at = math.inf
+        self._deferred: set[TopicPartition] = set()  # assigned, but not started: see `_unstartable`
+        self._retry_at = 0.0
         self._consumer = task.cluster.consumer(
             *options.topics,
             group=task.connector.group,
@@ -73,8 +76,11 @@ class Attempt:
     def run(self) -> None:
         """Run until the task is stopped, or an error ends the attempt."""
         task = self._task
+        task.blocked_topics = set()
         with self._consumer as consumer:
             while not task.stopping.is_set():
+                if self._deferred and time.monotonic() >= self._retry_at:
+                    self._on_assigned(sorted(self._deferred))
                 self._poll(min(max(self._flush_at - time.monotonic(), 0), _POLL_S))
                 if self._buffer_bytes >= self._flush_bytes or time.monotonic() >= self._flush_at:
                     self._flush()
@@ -86,8 +92,28 @@ class Attempt:
 
     def _on_assigned(self, partitions: list[TopicPartition]) -> None:
         partitions = [each for each in partitions if self._options.reads(each.topic)]
-        for where, offset in self._start(partitions).items():
-            self._consumer.seek(*where, offset)
+        waiting = self._unstartable(partitions)
+        if ready := [each for each in partitions if each not in waiting]:
+            for where, offset in self._start(ready).items():
+                self._consumer.seek(*where, offset)
+        for where in self._deferred.intersection(ready) | waiting:
+            (self._consumer.pause if where in waiting else self._consumer.resume)(where)
+        self._set_deferred(self._deferred.difference(ready) | waiting)
+
+    def _unstartable(self, partitions: list[TopicPartition]) -> set[TopicPartition]:
+        """The offline partitions that the sink has never written: their first offset is unknown."""
+        offsets = available_offsets(self._task.admin, *{each.topic for each in partitions})
+        if not (offline := [x for x in partitions if x in offsets and offsets[x] is None]):
+            return set()
+        self._coverage.load(offline)
+        # A lost position is judged by the others, so they must not be written first.
+        written = {where for where, entry in self._coverage.entries.items() if entry.is_written}
+        return set(offline).difference(written, self._sink.positions(offline))
+
+    def _set_deferred(self, partitions: set[TopicPartition]) -> None:
+        others = self._task.blocked_topics - {each.topic for each in self._deferred}
+        self._task.blocked_topics = others | {each.topic for each in partitions}
+        self._deferred, self._retry_at = partitions, time.monotonic() + _DEFERRED_RETRY_S
 
     def _start(self, partitions: list[TopicPartition]) -> dict[TopicPartition, int]:
         """Take over partitions. Return the offsets of those that do not start at the group's."""
@@ -144,6 +170,7 @@ class Attempt:
     def _on_revoked(self, partitions: list[TopicPartition]) -> None:
         for where in partitions:
             self._read.pop(where, None)
+        self._set_deferred(self._deferred.difference(partitions))
         self._coverage.release(partitions)
         self._buffer = [each for each in self._buffer if each[:2] in self._read]
         self._buffer_bytes = sum(map(size_bytes, self._buffer))
