@@ -67,7 +67,8 @@ class AsyncOrderingClient(AsyncClient):
     def _must_wait(self, topic: str) -> bool:
         """Whether earlier calls come first, so that the current one needs `_in_order`."""
         queue = self._call_queues.get(topic)
-        return queue is not None and not queue.has_turn()
+        # The first test of `has_turn` is repeated, to save a call for each record.
+        return not (queue is None or getattr(queue.turn, "cr_running", False) or queue.has_turn())
 
     def _has_earlier_call(self, topic: str, key: bytes | int) -> bool:
         """Like `_must_wait` for a ``send``, which passes other keys: it needs no buffer space."""
@@ -77,7 +78,7 @@ class AsyncOrderingClient(AsyncClient):
 
     def _end_call(self, topic: str) -> None:
         """Record that the current call has handed over its records."""
-        if (queue := self._call_queues.get(topic)) is not None and queue.has_turn():
+        if (queue := self._call_queues.get(topic)) and queue.is_mid_call and queue.has_turn():
             queue.is_mid_call = False
 
 
@@ -89,17 +90,18 @@ class _CallQueue:
 
     Attributes:
         waiting: the signal and the keys of each call, oldest first.
+        turn: the task that has the turn, if any.
         is_mid_call: whether the call that got the turn has yet to hand over its records.
     """
 
     def __init__(self) -> None:
         self.waiting: OrderedDict[Signal, _Keys] = OrderedDict()
         self.is_mid_call = False
-        self._turn: object = None
+        self.turn: object = None
 
     def has_turn(self) -> bool:
         """Whether the current task may hand over records now."""
-        turn = self._turn
+        turn = self.turn
         return turn is not None and (getattr(turn, "cr_running", False) or turn is _current_task())
 
     async def run(self, step: Callable[[], Awaitable[T]], keys: _Keys) -> T:
@@ -109,10 +111,10 @@ class _CallQueue:
             waiting[ticket] = keys
             if self.is_mid_call and self.has_turn():
                 waiting.move_to_end(ticket, last=False)
-            self._turn = None
+            self.turn = None
             result = await step()
             await ticket.wait_for(lambda: next(iter(waiting)) is ticket, None)
-            self._turn, self.is_mid_call = _current_task(), True
+            self.turn, self.is_mid_call = _current_task(), True
             self._leave(ticket)
         except BaseException:  # also if a signal handler has interrupted `_leave`
             self._leave(ticket)

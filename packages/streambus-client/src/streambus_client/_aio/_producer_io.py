@@ -209,7 +209,8 @@ class AsyncSendingClient(AsyncEncodingClient):
         core, background = self._core, self._background
         if IS_ASYNC:
             self._check_open()
-            if self._call_queues or self._session.clock() >= self._yield_at:
+            is_queued = self._call_queues and self._must_wait(topic)
+            if is_queued or self._session.clock() >= self._yield_at:
                 await self._maybe_yield(topic, (partition if key is None else key,))
                 check()
         count = 0
