@@ -8,7 +8,12 @@ import pytest
 from streambus_broker.testing import SimulatedCluster
 from streambus_client import AsyncAdmin, AsyncConsumer, AsyncProducer, Timestamp, TopicPartition
 from streambus_client._consumer.progress import SHARED_RANGES_MAX
-from streambus_client.errors import BrokerError, ClientError, TransactionStateError
+from streambus_client.errors import (
+    BrokerError,
+    ClientError,
+    PartitionLostError,
+    TransactionStateError,
+)
 from streambus_protocol import ApiKey
 from tests.remote.support import until
 from tests.support.late import carries
@@ -271,3 +276,21 @@ def test_a_seek_back_overwrites_an_unconfirmed_commit():
             assert (await admin.describe_group("g")).partitions[0].finished_beyond == 0
 
     run(cluster, scenario, group="g", start="earliest", commit="manual")
+
+
+def test_a_commit_fails_if_it_loses_its_partition_behind_an_earlier_commit():
+    cluster = SimulatedCluster(1, brokers=1)
+
+    async def scenario(producer, consumer):
+        await consumer.poll(1, timeout=5)
+        late = cluster.simulation.network.delay_next(carries(ApiKey.COMMIT_OFFSETS))
+        await consumer.poll(1, timeout=5)
+        earlier = asyncio.create_task(consumer.commit())
+        await asyncio.sleep(0.1)
+        assert late.caught
+        with pytest.raises(PartitionLostError):
+            await consumer.commit()
+        with suppress(ClientError):
+            await earlier
+
+    run(cluster, scenario, group="g", start="earliest", session_timeout_ms=1000)

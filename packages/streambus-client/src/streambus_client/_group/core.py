@@ -903,11 +903,17 @@ class GroupCore:
                 progress = claim.progress
                 stop = min(stops.get(claim, progress.delivered_to), progress.delivered_to)
                 progress.mark_done(progress.done_to, stop)
-        has_stored = yield from commit(self.session, self.membership, deadline)
+        # A partition that is lost during the wait for an earlier commit is not sent at all.
+        waiting = self.membership.pending_commits() if self.membership.committing else ()
+        maybe_written = yield from commit(self.session, self.membership, deadline)
+        for claim, _ in waiting:
+            if not self.membership.owns(claim) and claim.progress.committable():
+                uncommitted.append(claim.where)
+                maybe_written = True  # by that other commit
         if uncommitted:
             raise PartitionLostError(
                 ErrorCode.CLAIM_LOST, str(uncommitted[0]), "now assigned to another member"
-            )._with_outcome(maybe_written=has_stored)
+            )._with_outcome(maybe_written=maybe_written)
 
 
 def _extend_unique(partitions: list[TopicPartition], more: Iterable[TopicPartition]) -> None:
