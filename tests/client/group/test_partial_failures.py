@@ -284,13 +284,13 @@ def test_a_commit_fails_if_it_loses_its_partition_behind_an_earlier_commit():
     async def scenario(producer, consumer):
         await consumer.poll(1, timeout=5)
         late = cluster.simulation.network.delay_next(carries(ApiKey.COMMIT_OFFSETS))
-        await consumer.poll(1, timeout=5)
         earlier = asyncio.create_task(consumer.commit())
         await asyncio.sleep(0.1)
         assert late.caught
+        assert await consumer.poll(1, timeout=5)
         with pytest.raises(PartitionLostError):
             await consumer.commit()
         with suppress(ClientError):
             await earlier
 
-    run(cluster, scenario, group="g", start="earliest", session_timeout_ms=1000)
+    run(cluster, scenario, group="g", start="earliest", handler_timeout_ms=1000)
