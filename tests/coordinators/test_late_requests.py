@@ -1,6 +1,7 @@
 """A request that arrives after its retry changes nothing in a group."""
 
 import asyncio
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -78,6 +79,22 @@ def test_a_standalone_commit_that_was_repeated_is_refused(connections):
     assert (commit(old, 0), commit(new, 1), commit(new, 10)) == (0, 0, 0)
     assert commit(old, 1) == Code.COORDINATOR_LOAD_IN_PROGRESS
     assert fetch(new)[1][1] == 10
+
+
+def test_a_standalone_commit_that_is_repeated_while_it_waits_is_refused():
+    with (
+        EmbeddedBroker(kafka=True) as broker,
+        connect(broker) as old,
+        connect(broker) as other,
+        ThreadPoolExecutor() as threads,
+    ):
+        other.create("t", 2)
+        assert commit(other, 0) == 0
+        threads.submit(commit, old, 1)  # it waits, because its connection is the older one
+        with connect(broker) as new:
+            assert (commit(new, 1), commit(new, 10)) == (0, 0)
+        threads.shutdown()
+        assert fetch(other)[1][1] == 10
 
 
 def test_a_standalone_commit_on_an_older_connection_that_stays_open_is_stored(connections):

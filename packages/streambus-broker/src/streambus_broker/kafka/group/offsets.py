@@ -207,6 +207,8 @@ class OffsetCommit(DirectHandler):
             if wait_s or self._needs_guard(call):
                 with call.connection.guard_change(call.correlation_id):
                     await start_change(self.pipeline.confirm_majority)
+                # A retry may have overtaken the request during these waits.
+                self._check_sender(call, self.groups.get_any_group(self.request.group_id))
                 call.connection.commit_checked_s = self.node.steady_s()
             if is_large := call.size_bytes >= LARGE_REQUEST_BYTES:
                 await turn.wait()  # decoding has used up the first time slice
