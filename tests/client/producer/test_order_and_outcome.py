@@ -200,6 +200,25 @@ def test_record_in_flight_at_close_may_be_written():
         assert (await future.exception()).maybe_written
 
 
+@pytest.mark.parametrize(
+    ("setting", "strict", "lax"),
+    [("max_message_bytes", 1000, 100_000), ("timestamp_before_ms_max", 100, -1)],
+)
+def test_late_copy_of_a_refused_batch_is_refused_after_the_limit_was_raised(setting, strict, lax):
+    @play()
+    async def _(site):
+        await site.admin.alter_topic("t", config={setting: strict})
+        delay = site.delay()
+        future = await site.producer.submit("t", bytes(2000), timestamp_ms=1)
+        assert not (await future.exception()).retriable
+        await site.admin.alter_topic("t", config={setting: lax})
+        assert delay.caught
+        delay.release()
+        await asyncio.sleep(2)
+        await site.write("submit", b"next")
+        assert site.values() == [b"next"]
+
+
 def test_stored_batch_is_not_split_after_the_limit_was_lowered():
     @play()
     async def _(site):

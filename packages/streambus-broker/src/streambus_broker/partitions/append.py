@@ -113,7 +113,7 @@ def append(node: Node, replica: Replica, batch: bytes | memoryview, acks: int) -
     node.disk.admit(log.topic, header.length)
     if acks == ACKS_ALL and leader_state.followers:
         check_min_isr(node, replica, leader_state)
-    append_time_ms = -1
+    append_time_ms, produced = -1, header
     if log.rewrite is not None:
         if log.settings.schema_validation != "off":
             node.schema_check.check(log.topic, log.settings, batch)
@@ -122,6 +122,8 @@ def append(node: Node, replica: Replica, batch: bytes | memoryview, acks: int) -
         header = read_batch_header(batch)
         if log.settings.message_timestamp_type == "append_time":
             append_time_ms = now_ms
+    if node.refused_batches.entries:
+        node.refused_batches.check(log.partition_id, produced, node.steady_s())
         if log.settings.flushes and not leader_state.followers:  # replicated logs always sync
             node.loop.call_soon(_flush, node, replica)
     base_offset, _ = stored.append(header, batch)

@@ -48,6 +48,7 @@ from streambus_broker.log.producers import ProducerLimits, ProducerStates
 from streambus_broker.partitions.backlog import SLICE_PARTITIONS, Backlog
 from streambus_broker.partitions.consumer_sessions import SessionCache
 from streambus_broker.partitions.disk_guard import DiskGuard
+from streambus_broker.partitions.refused_batches import RefusedBatches
 from streambus_broker.partitions.remote_end import continues_remote
 from streambus_broker.partitions.repaired import RepairedLogs
 from streambus_broker.partitions.replica import NO_BROKER, Replica
@@ -131,6 +132,7 @@ class Node:
         replicas: This broker's replicas, by partition id.
         logs: The logs of this broker's replicas, by topic and partition number.
         producer_limits: How many producers the partitions may remember.
+        refused_batches: The batches whose late copies must be refused too.
         waits: Fetches that wait for records.
         consumer_sessions: The fetch sessions of consumers.
         schema_check: Checks the schema ids of produced records.
@@ -203,6 +205,7 @@ class Node:
         self.replicas: dict[int, Replica] = {}
         self.logs: dict[tuple[str, int], PartitionLog] = {}
         self.missing_producer_state: dict[int, Replica] = {}
+        self.refused_batches = RefusedBatches()
         self.producer_limits = ProducerLimits(
             config.producers_per_partition_max, config.producers_max
         )

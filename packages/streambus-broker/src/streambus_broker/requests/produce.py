@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any
 
@@ -33,6 +34,7 @@ from streambus_protocol import (
     ProtocolError,
     encode_message,
     plain_produced,
+    read_batch_header,
 )
 from streambus_storage import StorageError, WriteStallError
 
@@ -310,7 +312,7 @@ class ProduceApi:
                 if isinstance(error, WriteStallError) and self._waits_for_storage(pending):
                     return False
                 kafka_replica = node.find_replica(topic, partition) if validated else None
-                results.append(self._error_result(error, log, kafka_replica))
+                results.append(self._error_result(error, log, batch, kafka_replica))
                 continue
             if count:  # else it was a duplicate
                 self.batches += 1
@@ -334,7 +336,11 @@ class ProduceApi:
         return pending.stalled
 
     def _error_result(
-        self, error: Exception, log: PartitionLog | None, kafka_replica: Replica | None
+        self,
+        error: Exception,
+        log: PartitionLog | None,
+        batch: bytes | memoryview,
+        kafka_replica: Replica | None,
     ) -> Result:
         if isinstance(error, StorageError):
             code, detail = self._node.storage.record_failure("append", error)
@@ -344,8 +350,12 @@ class ProduceApi:
         if kafka_replica is not None:
             code, detail = kafka_replica.refusal.report(code, detail, self._node.steady_s())
         self.rejected[code] = self.rejected.get(code, 0) + 1
-        if log is not None and code == ErrorCode.MESSAGE_TOO_LARGE:  # see `ProducedPartition`
-            return (code, detail, -1, -1, log.stored_start_offset)
+        if log is not None:
+            with suppress(ProtocolError):
+                header, now_s = read_batch_header(batch), self._node.steady_s()
+                is_final = self._node.refused_batches.add(log.partition_id, header, code, now_s)
+                if is_final and code == ErrorCode.MESSAGE_TOO_LARGE:  # see `ProducedPartition`
+                    return (code, detail, -1, -1, log.stored_start_offset)
         return (code, detail, -1, -1, -1)
 
     def _resume_later(self, pending: _PendingProduce) -> None:

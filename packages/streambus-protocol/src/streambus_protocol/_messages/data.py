@@ -142,7 +142,7 @@ class ProducedPartition(NamedTuple):
     ``append_time_ms`` is -1 unless the leader set the timestamps.
 
     After an error, ``log_start_offset`` is -1. The exception is ``MESSAGE_TOO_LARGE`` from a leader
-    that has ruled out a duplicate, which leaders before 0.9.0 did not do.
+    that has ruled out a duplicate and will refuse a late copy; leaders before 0.9.0 did neither.
     """
 
     error: UInt16
