@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, TypeVar
 from streambus_client._aio._decoding import AsyncDecodingClient
 from streambus_client._arguments import validate_partitions
 from streambus_client._backoff import FAILOVER_S
-from streambus_client._consumer.core import POLL_PATIENCE_S, ConsumerCore, all_offsets
+from streambus_client._consumer.core import LOOKUP_RETRY_S, ConsumerCore, all_offsets
 from streambus_client._types import TopicPartition
 from streambus_client.errors import (
     BrokerUnreachableError,
@@ -76,18 +76,16 @@ class AsyncPositionClient(AsyncDecodingClient):
             all_offsets(self._session, self._core.topics, assigned, query, deadline)
         )
 
-    async def _update_positions(self, deadline: float, patience_s: float = POLL_PATIENCE_S) -> None:
+    async def _update_positions(self, deadline: float, retry_s: float = LOOKUP_RETRY_S) -> None:
         now = self._session.clock()
         if not self._core.needs_update(now):
             return
         bounded = min(max(deadline, now + 0.2), now + self._session.options.request_timeout_s)
-        await self._run_shared(
-            "positions", partial(self._update_positions_until, bounded, patience_s)
-        )
+        await self._run_shared("positions", partial(self._update_positions_until, bounded, retry_s))
 
-    async def _update_positions_until(self, deadline: float, patience_s: float) -> None:
+    async def _update_positions_until(self, deadline: float, retry_s: float) -> None:
         try:
-            await self._run(self._core.update_positions(deadline, patience_s))
+            await self._run(self._core.update_positions(deadline, retry_s))
         except BrokerUnreachableError as error:
             self._unreachable = error
         else:

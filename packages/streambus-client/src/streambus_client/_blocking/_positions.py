@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, TypeVar
 from streambus_client._arguments import validate_partitions
 from streambus_client._backoff import FAILOVER_S
 from streambus_client._blocking._decoding import DecodingClient
-from streambus_client._consumer.core import POLL_PATIENCE_S, ConsumerCore, all_offsets
+from streambus_client._consumer.core import LOOKUP_RETRY_S, ConsumerCore, all_offsets
 from streambus_client._types import TopicPartition
 from streambus_client.errors import (
     BrokerUnreachableError,
@@ -77,16 +77,16 @@ class PositionClient(DecodingClient):
         assigned = list(self._core.fetcher.readers)
         return self._run(all_offsets(self._session, self._core.topics, assigned, query, deadline))
 
-    def _update_positions(self, deadline: float, patience_s: float = POLL_PATIENCE_S) -> None:
+    def _update_positions(self, deadline: float, retry_s: float = LOOKUP_RETRY_S) -> None:
         now = self._session.clock()
         if not self._core.needs_update(now):
             return
         bounded = min(max(deadline, now + 0.2), now + self._session.options.request_timeout_s)
-        self._run_shared("positions", partial(self._update_positions_until, bounded, patience_s))
+        self._run_shared("positions", partial(self._update_positions_until, bounded, retry_s))
 
-    def _update_positions_until(self, deadline: float, patience_s: float) -> None:
+    def _update_positions_until(self, deadline: float, retry_s: float) -> None:
         try:
-            self._run(self._core.update_positions(deadline, patience_s))
+            self._run(self._core.update_positions(deadline, retry_s))
         except BrokerUnreachableError as error:
             self._unreachable = error
         else:

@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from streambus_client._consumer.membership import Membership
     from streambus_client._consumer.partition_reader import PartitionReader
 
-POLL_PATIENCE_S = 0.2
+LOOKUP_RETRY_S = 0.2
 """How long a poll waits for a partition whose lookup has just begun to fail."""
 _UNPROBED_EVERY = 16
 """One in this many lookups skips the probe, which a very slow leader would never pass."""
@@ -140,19 +140,17 @@ class ConsumerCore:
             return False
         return bool(fetcher.unresolved(now) or fetcher.topics_without_leader(now))
 
-    def update_positions(
-        self, deadline: float, patience_s: float = POLL_PATIENCE_S
-    ) -> Operation[None]:
+    def update_positions(self, deadline: float, retry_s: float = LOOKUP_RETRY_S) -> Operation[None]:
         """Refresh metadata, assign new partitions, and resolve start positions to offsets.
 
         Failures are kept in the fetcher: retriable errors cause a backoff, and other errors are
-        raised to the caller. A lookup that begins to fail delays the others for ``patience_s``.
+        raised to the caller. A lookup that begins to fail delays the others for ``retry_s``.
 
         Raises:
             BrokerUnreachableError: no broker was ever reached.
         """
         clock, readers = self.session.clock, self.fetcher.readers
-        until = min(deadline, clock() + patience_s)
+        until = min(deadline, clock() + retry_s)
         awaited: list[PartitionReader] = []
         while (yield from self._update_metadata(deadline)):
             failed = yield from self._resolve_positions()
@@ -342,7 +340,7 @@ class ConsumerCore:
         try:
             yield Call(address, MetadataRequest(()), RESPONSE_TIMEOUT_S)
         except ClientError as error:
-            if error.retriable and self.session.clock() - began > POLL_PATIENCE_S:
+            if error.retriable and self.session.clock() - began > LOOKUP_RETRY_S:
                 self.session.cluster.note_response(address, came=False)
                 return error
         return None
