@@ -179,7 +179,7 @@ async def test_a_locked_object_is_skipped_and_reported(site):
 
     site.bucket.delete = refuse
     await site.admin("delete_topic", "t")
-    await until(lambda: site.objects() == {locked})
+    await until(lambda: site.objects() == {locked} and site.problems())
     assert await findings(site) == {"tier_failing"}
     site.bucket.delete = delete
     await until(lambda: not (site.objects() or site.problems()))

@@ -54,7 +54,7 @@ def run(scenario, count=12, partitions=1, brokers=1, **settings):
             await admin.create_topic(
                 "t", partitions=partitions, replication_factor=1, config=config
             )
-        await until(lambda: leader(cluster, "t"))
+        await until(lambda: all(leader(cluster, "t", each) for each in range(partitions)))
         for partition in range(partitions):
             for at in range(count):
                 append(cluster, "t", encode_batch([value(at)], base_timestamp_ms=at), partition)
