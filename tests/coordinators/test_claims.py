@@ -225,7 +225,7 @@ def test_static_member_regains_its_assignment() -> None:
         commit(coordinator, "one", at(mine[0], 9))
 
 
-def test_restarted_static_member_numbers_its_commits_anew() -> None:
+def test_restarted_static_member_numbers_its_commits_from_the_start() -> None:
     coordinator = group_of(1)
     for member_id, offset, sequence in (("one", 5, 9), ("two", 6, 1)):
         (epoch,) = joined(coordinator, member_id, "left")

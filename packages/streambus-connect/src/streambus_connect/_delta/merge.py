@@ -63,7 +63,7 @@ def _quoted(name: str) -> str:
 def merge_into(
     table: DeltaTable, rows: Any, effects: list[Effect], properties: CommitProperties
 ) -> list[Effect]:
-    """Apply the effects, and return the partial ones that had no row to update.
+    """Apply the effects, and return the partial effects that had no row to update.
 
     The library commits nothing if they change no row.
     """

@@ -29,7 +29,7 @@ _STANDBY_S = 60
 
 
 class SourceInstance:
-    """A task's instance of its source. One that ``reopens`` is kept between attempts."""
+    """A task's instance of its source. A source that ``reopens`` is kept between attempts."""
 
     def __init__(self, task: Task) -> None:
         self._task, self._stack = task, ExitStack()
