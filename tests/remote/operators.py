@@ -130,8 +130,11 @@ class OperatorScenario:
     async def _admin(self, method, *arguments, **options):
         """Call `AsyncAdmin`; None if the cluster refuses."""
         with contextlib.suppress(ClientError):
-            async with AsyncAdmin(self._site.address, random=self._site.random) as admin:
-                return await getattr(admin, method)(*arguments, **options)
+            return await self._call(method, *arguments, **options)
+
+    async def _call(self, method, *arguments, **options):
+        async with AsyncAdmin(self._site.address, random=self._site.random) as admin:
+            return await getattr(admin, method)(*arguments, **options)
 
     async def _write(self):
         site = self._site
@@ -193,7 +196,7 @@ class OperatorScenario:
         await self._offload()
         await asyncio.sleep(5)
         await self._check()
-        status = await self._admin("start_tiering", self._url)
+        status = await self._call("start_tiering", self._url)
         [log], reachable = status.partitions, set()
         repository = TierRepository(_Instant(self._bucket), self._key)
         with contextlib.suppress(*_UNREADABLE):
@@ -309,7 +312,7 @@ class OperatorScenario:
         if is_lost := self._random.random() < 0.5:
             for node_id in former.machines:
                 former.kill(node_id)
-        assert await self._admin("rebuild_from_tier", self._url), f"seed {self._seed}"
+        await self._call("rebuild_from_tier", self._url)
         self._outcomes.append("rebuilt")
         if not is_lost:
             async with AsyncAdmin(former.address, random=former.random) as admin:
@@ -330,8 +333,6 @@ class OperatorScenario:
         recover_disks(site.machines[3].disk, clock_ms=site.simulation.wall_clock_ms)
         site.start(3)
         await asyncio.sleep(2)
-        if brokers(site)[0].node.state.tier is None:  # a stopped store stays the former cluster's
-            self._url, self._left, self._aside = f"{URL}-recovered", set(), {}
         self._left |= self._local()
         await self._random.choice((self._start, self._write))()
 

@@ -312,3 +312,25 @@ def test_a_cluster_that_takes_its_store_back_keeps_the_records_of_the_rebuilt_on
         assert "its log lacks" in str((await old.admin.describe_tiering()).problems)
 
     play(story)
+
+
+def test_a_rebuild_and_a_take_over_succeed_if_another_claim_comes_first():
+    async def story(old, new):
+        create = old.bucket.create
+
+        async def lose_race(name, data):
+            if name.startswith("claims/"):
+                old.bucket.objects[name], old.bucket.create = b"another claim", create
+            await create(name, data)
+
+        await upload(old, b"kept")
+        await lose(old)
+        old.bucket.create = lose_race
+        await new.admin.rebuild_from_tier(URL)
+        await asyncio.sleep(1)
+        old.bucket.create = lose_race
+        await new.admin.start_tiering(URL, take_over=True)
+        assert old.bucket.create == create
+        assert await new.values() == [b"kept"]
+
+    play(story)

@@ -159,8 +159,8 @@ async def test_records_and_topics_that_a_recovery_lacks_are_kept_and_reported(si
     await site.check()
 
 
-@simulated(brokers=3)
-async def test_a_segment_that_a_recovery_has_in_part_stays_when_its_offsets_are_reused(site):
+async def recover_within_a_segment(site):
+    """Return the name of a segment of which the recovered log has only the first record."""
     await write_to_both_tiers(site)
     await site.in_sync()
     site.cluster.kill(3)
@@ -171,6 +171,45 @@ async def test_a_segment_that_a_recovery_has_in_part_stays_when_its_offsets_are_
     [name] = [e for e in site.objects("segment") if b"the last copy" in site.bucket.objects[e]]
     assert parse_name(name).offset == 12
     await recover(site.cluster, 3)
+    return name
+
+
+@simulated(brokers=3)
+async def test_a_segment_that_repairs_the_log_in_part_stays_reported(site):
+    name = await recover_within_a_segment(site)
+    await site.admin("start_tiering", URL)
+    await site.admin("alter_topic", "t", config=TIERED)
+    await until_remote(site.cluster, "t", 13)
+    await site.bucket.delete([max(site.objects("segment"))])
+    assert (await site.admin("start_tiering", URL)).unresolved_count == 1
+    await until(lambda: site.bucket.objects.get("held/1") == f"{name}\n".encode())
+    await site.bucket.delete([name])
+    assert (await site.admin("start_tiering", URL)).unresolved_count == 0
+    await site.check()
+
+
+@simulated(brokers=3)
+async def test_a_recovered_cluster_returns_to_its_store_after_a_stop(site):
+    await start_tiering(site.cluster)
+    await site.admin("create_topic", "t", config=TIERED)
+    await site.in_sync()
+    await asyncio.sleep(1)
+    site.cluster.kill(3)
+    await site.offload(3)
+    await recover(site.cluster, 3)
+    await site.admin("stop_tiering")
+    site.cluster.kill(3)
+    site.cluster.start(3)
+    await asyncio.sleep(3)
+    assert (await site.admin("start_tiering", URL, take_over=True)).unresolved_count == 1
+    await site.admin("stop_tiering")
+    await recover(site.cluster, 3)
+    assert (await site.admin("start_tiering", URL)).unresolved_count == 1
+
+
+@simulated(brokers=3)
+async def test_a_segment_that_a_recovery_has_in_part_stays_when_its_offsets_are_reused(site):
+    name = await recover_within_a_segment(site)
     await site.admin("start_tiering", URL)
     await site.admin("alter_topic", "t", config=TIERED)
     await site.offload(3)

@@ -281,6 +281,7 @@ def _install(state: ClusterState, saved: ClusterState, remedy: str) -> MetadataD
     saved.stamps = state.stamps
     saved.backup_writers = state.backup_writers
     saved.tier, saved.remote_logs = state.tier, {}  # the saved cluster owns those objects
+    saved.tier_owner = state.tier_owner
     saved.links = {}  # a link would write into logs that the restore still fills
     saved.checkpoints = {}
     saved.rebuilt_ends = {}

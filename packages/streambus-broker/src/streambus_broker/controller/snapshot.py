@@ -98,6 +98,7 @@ _SECTIONS = (
     _Section("tier", lambda row: None if row is None else TierRecord.from_row(row)),
     _Section("remote_logs", _dict_of(RemoteLog._make)),
     _Section("rebuilt_ends", dict),
+    _Section("tier_owner"),
 )
 
 

@@ -79,6 +79,7 @@ class MetadataDelta(NamedTuple):
         checkpoints: The checkpoints of the atomic links; None if unchanged.
         truncations: Where partitions may have lost committed records; None if unchanged.
         tier: The new store of tiered storage, which is empty if it was stopped; None if unchanged.
+        tier_owner: The owner of the store that was stopped; None if unchanged.
         remote_logs: The remote logs that changed, by partition id; a value of None removes one.
         result: The result for the proposer; any value that msgpack can encode.
         warnings: Warnings for the operator.
@@ -109,6 +110,7 @@ class MetadataDelta(NamedTuple):
     checkpoints: dict[str, Checkpoint] | None = None
     truncations: Truncations | None = None
     tier: tuple[TierRecord, ...] | None = None
+    tier_owner: str | None = None
     remote_logs: Mapping[int, RemoteLog | None] | None = None
     restored: ClusterState | None = None
     result: Any = None
@@ -158,6 +160,7 @@ class ClusterState:
         tier: The store of tiered storage; None if there is none.
         remote_logs: The records that are in that store, by partition id.
         rebuilt_ends: The offset at which each partition continued after `tier rebuild`, by id.
+        tier_owner: `TierRecord.owner` at the last `tier stop`, so that the store can be used again.
         index: Position in the log of the last command.
         changed_index: The log index of the last command, ignoring `NoteStamp` and rejected
             commands.
@@ -189,6 +192,7 @@ class ClusterState:
     tier: TierRecord | None = None
     remote_logs: dict[int, RemoteLog] = field(default_factory=dict)
     rebuilt_ends: dict[int, int] = field(default_factory=dict)
+    tier_owner: str = ""
     index: int = 0
     changed_index: int = field(default=0, compare=False)
 

@@ -117,8 +117,8 @@ def disabled_logs(
 
 
 def owner_of(state: ClusterState) -> str:
-    """The cluster id under which this cluster uses a store."""
-    return state.tier.owner if state.tier else state.cluster.cluster_id
+    """The cluster id under which this cluster uses a store; a recovery or a rebuild keeps it."""
+    return state.tier.owner if state.tier else state.tier_owner or state.cluster.cluster_id
 
 
 def manifests_digest(state: ClusterState) -> bytes:
@@ -148,7 +148,9 @@ def set_tier(state: ClusterState, command: c.SetTier) -> MetadataDelta:
             )
         removed = dict.fromkeys(state.remote_logs)
         if not command.url:
-            return MetadataDelta(tier=(), remote_logs=removed)
+            keeps_owner = state.cluster.level >= Feature.TIER_REBUILDS.level
+            owner = tier.owner if tier and keeps_owner else None
+            return MetadataDelta(tier=(), tier_owner=owner, remote_logs=removed)
         # The log index exceeds all earlier claims, so uploads to an earlier store are refused.
         first = state.index + (state.cluster.epochs_from if state.rebuilt_ends else 0)
         tier = TierRecord(command.url, claim=first, claim_min=first, owner=owner_of(state))

@@ -96,6 +96,23 @@ class TierRepository:
         await self._create(segment.name, data)
         return segment
 
+    async def copy_head(self, segment: Extent, name: str) -> Extent:
+        """If a segment has batches beyond its extent, store a copy without them under a new name.
+
+        Returns:
+            The same offsets in the copy, or ``segment`` if it needs none.
+        """
+        chunks = _decode_index(segment.name, segment.position, await self._read_part(segment))
+        if chunks[-1].end_offset <= (end := segment.end_offset):
+            return segment
+        async with self._large_objects.hold():
+            builder = SegmentBuilder(name, self.key, chunks[0].start_offset, segment.size_bytes)
+            for part in (each for each in chunks if each.start_offset < end):
+                builder.copy_chunk(await self.read_chunk(part), end)
+            if builder.end_offset < end:  # the extent ends in a gap between two batches
+                return segment
+            return clip([await self.write_segment(builder)], segment.start_offset, end)[0]
+
     async def write_manifest(self, name: str, manifest: Manifest) -> None:
         """Store a manifest."""
         builder = ObjectBuilder(name, self.key)

@@ -32,6 +32,7 @@ FOOTER_BYTES = 8
 SPAN_MS_MAX = 7 * 24 * 3600 * 1000
 """A segment leaves the store as a whole, so its first record outlives retention by this much."""
 _CHUNK_BATCHES_MAX = 2048  # bounds the time for which one chunk occupies the event loop
+_Row = tuple[int, int, int, int, bool]  # a batch's start, end, position, time and abort flag
 
 
 def part_name(name: str, position: int) -> str:
@@ -97,7 +98,7 @@ class SegmentBuilder:
             known: The log's aborted transactions.
         """
         part, start, markers = self._begin_part(), self.end_offset, 0
-        rows: list[tuple[int, int, int, int, bool]] = []
+        rows: list[_Row] = []
         for base_offset, value, header, _, log_ms in batches:
             if (
                 header.next_offset > stop
@@ -121,6 +122,22 @@ class SegmentBuilder:
             part.add(memoryview(value)[TOTALS_BYTES:])
             self.end_offset, self.last_epoch = header.next_offset, header.leader_epoch
             self.size_bytes += header.length
+        return self._end_chunk(part, start, rows, markers)
+
+    def copy_chunk(self, chunk: Chunk, stop: int) -> None:
+        """Add the batches of another segment's next chunk that begin before an offset."""
+        part, start, markers = self._begin_part(), self.end_offset, 0
+        rows: list[_Row] = []
+        for header, batch, time_ms in chunk.scan(start, stop):
+            offset, self.end_offset = header.base_offset, header.next_offset
+            is_aborted = chunk.is_aborted(header.producer_id, offset)
+            rows.append((offset, self.end_offset, part.size_bytes, time_ms, is_aborted))
+            part.add(batch)
+            markers += is_control(header)
+            self.last_epoch = header.leader_epoch
+        self.size_bytes += self._end_chunk(part, start, rows, markers)
+
+    def _end_chunk(self, part: ObjectBuilder, start: int, rows: list[_Row], markers: int) -> int:
         if size_bytes := part.size_bytes:
             columns = list(zip(*rows, strict=True))
             totals = size_bytes, max(columns[3]), markers

@@ -39,8 +39,8 @@ if TYPE_CHECKING:
     from streambus_broker.tiering.ownership import Ownership
     from streambus_broker.tiering.replicas import Partition, Replicas
 
-_PATIENCE_S = 2.0  # for a manifest, or for each `_PATIENCE_BYTES` of a segment
-_PATIENCE_BYTES = 8 * 1024 * 1024
+_READ_TIMEOUT_S = 2.0  # for a manifest, or for each `_READ_TIMEOUT_BYTES` of a segment
+_READ_TIMEOUT_BYTES = 8 * 1024 * 1024
 _OUTAGE_S = 5.0  # how long the store is not tried again after a failure
 _BLOCKED_S = 15.0  # a replica that still waits has tried again by then
 _CATCH_UP_S = 5.0
@@ -105,19 +105,19 @@ class Discards:
     ) -> Evidence:
         """Read a range of a remote log; add the names of its unreadable objects to ``lost``."""
 
-        def patience(size_bytes: int) -> asyncio.Timeout:
-            limit_s = _PATIENCE_S * (1 + size_bytes / _PATIENCE_BYTES)
+        def read_timeout(size_bytes: int) -> asyncio.Timeout:
+            limit_s = _READ_TIMEOUT_S * (1 + size_bytes / _READ_TIMEOUT_BYTES)
             return asyncio.timeout(limit_s if is_urgent else None)
 
         async def verify(segment: Extent) -> None:
             try:
-                async with patience(segment.size_bytes):
+                async with read_timeout(segment.size_bytes):
                     await repository.verify_segment(segment, Budget())
             except OBJECT_ERRORS:
                 lost.add(segment.name)
 
         offset, segments = max(start, remote.start_offset), []
-        async with patience(0):
+        async with read_timeout(0):
             repository = await self._ownership.checked_repository()
             if not await self._ownership.holds_claim(repository):
                 return Evidence(is_owner=False)

@@ -58,6 +58,8 @@ _BOOT_ID = "/proc/sys/kernel/random/boot_id"
 _CLAIMS = "claims"
 _CLAIM_NAME = re.compile(rf"{_CLAIMS}/[0-9]{{12}}")
 _CLAIMS_KEPT = 4
+_CLAIM_ATTEMPTS_MAX = 5
+_CONTESTED = "has refused each new claim as a conflict", "stop any other cluster that uses it"
 _TOKEN_BYTES = 8
 _RECHECK_S = 30.0
 
@@ -178,8 +180,11 @@ class Ownership:
         """Write a claim that no other cluster knows; return its token."""
         token = self._node.random.randbytes(_TOKEN_BYTES)
         claim = Claim(token.hex(), [self.location.hex()])
-        await _write_claim(repository, await claim_names(repository), claim)
-        return token
+        for _ in range(_CLAIM_ATTEMPTS_MAX):
+            with contextlib.suppress(FileExistsError):  # the former cluster has renewed its claim
+                await _write_claim(repository, await claim_names(repository), claim)
+                return token
+        raise BackupError("the store", *_CONTESTED)
 
     @property
     def _owner(self) -> dict[str, str]:
@@ -199,7 +204,10 @@ class Ownership:
     async def acquire(self, url: str, repository: TierRepository, *, take_over: bool) -> bytes:
         """Check a store for `tier start`, and claim it if needed; return the last claim's token."""
         async with self.claiming:
-            return await self._acquire(url, repository, take_over=take_over)
+            for _ in range(_CLAIM_ATTEMPTS_MAX):
+                with contextlib.suppress(FileExistsError):  # check the claim that came first
+                    return await self._acquire(url, repository, take_over=take_over)
+        raise BackupError("the store", *_CONTESTED)
 
     async def _acquire(self, url: str, repository: TierRepository, *, take_over: bool) -> bytes:
         is_new = not await self.has_owner(repository)

@@ -195,13 +195,28 @@ class Rebuild:
         """Make these segments the remote log; return False if it has changed meanwhile."""
         (topic, number), after = self._partition, None
         if segments:
+            epochs = await self._find_epochs(segments)
+            segments = [await self._without_tail(each) for each in segments]
             after = self._remote._replace(
-                manifest=await self._write(segments, await self._find_epochs(segments)),
+                manifest=await self._write(segments, epochs),
                 start_offset=segments[0].start_offset,
                 size_bytes=sum(each.size_bytes for each in segments),
             )
         change = topic.name, number, self._name.partition_id, REPAIR_EPOCH, self._remote, after
         return not await self._quorum.propose(SetRemoteLogs(self._claim, (change,)))
+
+    async def _without_tail(self, segment: Extent) -> Extent:
+        """Replace a segment of which the log needs only the first batches with a copy of those.
+
+        Its later batches may be the last copy of records that a recovery or an election has lost.
+        `audit` reports them, and the operator may delete them, only in an unreferenced segment.
+        """
+        if segment.is_clipped and segment.name in self.stored and segment not in self.listed:
+            old = self.stored[segment.name]
+            name = self._new_name(old.offset)._replace(kind=SEGMENT, leader_epoch=old.leader_epoch)
+            with contextlib.suppress(*OBJECT_ERRORS):  # readers and `tier verify` report it
+                return await self._repository.copy_head(segment, str(name))
+        return segment
 
     async def _read_manifest(self, name: str) -> list[Extent]:
         """Note the segments and epochs in the readable parts of a manifest; return the segments."""

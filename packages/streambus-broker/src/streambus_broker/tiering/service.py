@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 from streambus_broker.controller.commands import SetTier
 from streambus_broker.controller.setting_changes import check_level
 from streambus_broker.controller.state_machine import plan
-from streambus_broker.controller.tiering import manifests_digest
+from streambus_broker.controller.tiering import manifests_digest, owner_of
 from streambus_broker.errors import RefusedError
 from streambus_broker.objects.overlap import Budget, overlap
 from streambus_broker.objects.store import check_separate, check_unambiguous, check_url
@@ -217,9 +217,9 @@ class TieringService:
             if count := sum(left.get(each) != wrong[each] for each in wrong):
                 done.append(f"the leaders of {count} partitions have uploaded lost records again")
             wrong = left
-        self._is_resumed = is_resumed = (
-            self._is_resumed or take_over or bool(claimed or (tier and tier.is_suspended))
-        )
+        is_inherited = owner_of(node.state) != node.state.cluster.cluster_id
+        self._is_resumed |= tier.is_suspended if tier else is_inherited
+        self._is_resumed = is_resumed = self._is_resumed or take_over or bool(claimed)
         try:
             await self._review(repository, wrong, is_resumed=is_resumed)
         except STORE_ERRORS as error:
