@@ -10,17 +10,16 @@ from __future__ import annotations
 import argparse
 import math
 import os
-from contextlib import ExitStack, closing, contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import replace
 from functools import partial
-from importlib import import_module
 from typing import TYPE_CHECKING
 
 import psutil
 
 from bench.replay import Replay, Traffic, encode_requests, pin
 from bench.report import Report, compare, interleave, ratio_at_least
-from bench.workloads.clients import SETUP_S_MAX, prime
+from bench.workloads.clients import count_records, prime
 from bench.workloads.clusters import Cluster, Kafka, process_tree, streambus
 from bench.workloads.shapes import Shape
 from bench.workloads.turn import new_topic
@@ -28,7 +27,6 @@ from bench.workloads.turn import new_topic
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from bench.workloads.clients import Job
 
 SHAPES = {
     "requests": ("one record per request", 12, Traffic(50, 1, 1, 300)),
@@ -45,7 +43,7 @@ _WARM_UP = (
     ("requests", "kafka", 0.5),
 )
 """Shares of ``--warm``. Small requests make the JVM compile Kafka's request path soonest."""
-_FLOOR, _GOAL = 0.9, 1
+_FLOOR, _RECORDS_FLOOR, _GOAL = 0.9, 1, 1
 _LEAD_IN_S = 1
 
 
@@ -80,20 +78,11 @@ def _turn(kafka: Kafka, name: str, system: str, lead_in_s: float, seconds: float
         replay.run(lead_in_s)
         with _separate_cores(cluster):
             rate = replay.run(seconds)
-        if _count_records(job) != partitions + replay.records:
+        if count_records(job) != partitions + replay.records:
             raise RuntimeError(f"{system} refused some requests")
     if seconds:
         print(f"{name:10}{system:13}{rate:12,.0f} records/s", flush=True)
     return rate
-
-
-def _count_records(job: Job) -> int:
-    library = import_module("confluent_kafka")
-    with closing(library.Consumer(job.kafka_settings() | {"group.id": "unused"})) as consumer:
-        return sum(
-            consumer.get_watermark_offsets(library.TopicPartition(job.topic, each), SETUP_S_MAX)[1]
-            for each in range(job.shape.partitions)
-        )
 
 
 def main(arguments: list[str]) -> int:
@@ -123,7 +112,8 @@ def main(arguments: list[str]) -> int:
                 for label, system in _SYSTEMS.items()
             }
             rates = interleave(turns, repeats=options.repeats)
-            for baseline, target in (("Kafka with fsync", ratio_at_least(_FLOOR)), ("Kafka", None)):
+            floor = ratio_at_least(_RECORDS_FLOOR if name == "records" else _FLOOR)
+            for baseline, target in (("Kafka with fsync", floor), ("Kafka", None)):
                 row = compare(
                     SHAPES[name][0], rates, "records/s", ours="StreamBus", baseline=baseline
                 )

@@ -13,6 +13,7 @@ import random
 import struct
 import sys
 import time
+from contextlib import closing
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -136,6 +137,16 @@ def prime(job: Job) -> None:
     for partition in range(job.shape.partitions):
         producer.produce(job.topic, STAMP.pack(0), partition=partition)
     _flush(producer)
+
+
+def count_records(job: Job) -> int:
+    """Return the sum of the topic's end offsets."""
+    library = import_module("confluent_kafka")
+    with closing(library.Consumer(job.kafka_settings() | {"group.id": "unused"})) as consumer:
+        return sum(
+            consumer.get_watermark_offsets(library.TopicPartition(job.topic, each), SETUP_S_MAX)[1]
+            for each in range(job.shape.partitions)
+        )
 
 
 def write_backlog(job: Job) -> None:

@@ -111,7 +111,9 @@ def _kill_process_tree(pid: int) -> None:
 
 
 @contextmanager
-def streambus(shape: Shape, module: tuple[str, ...] = ("streambus_client",)) -> Iterator[Cluster]:
+def streambus(
+    shape: Shape, module: tuple[str, ...] = ("streambus_client",), python: str = sys.executable
+) -> Iterator[Cluster]:
     """Run a new StreamBus cluster with default settings, by ``python -m MODULE serve``."""
     with tempfile.TemporaryDirectory(prefix="streambus-bench-") as home, ExitStack() as stack:
         native, kafka, http = (local_addresses(shape.brokers) for _ in range(3))
@@ -122,7 +124,7 @@ def streambus(shape: Shape, module: tuple[str, ...] = ("streambus_client",)) -> 
             certificates = f"{home}/0/admin"
         for index in range(shape.brokers):
             command = [
-                sys.executable, "-m", *module, "serve", "--node-id", str(index + 1),
+                python, "-m", *module, "serve", "--node-id", str(index + 1),
                 "--data-dir", f"{home}/{index}", "--listen", native[index], "--http", http[index],
                 "--kafka-listen", kafka[index], "--log-level", "error",
                 *(["--voters", voters] if shape.brokers > 1 else []),

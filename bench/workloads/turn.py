@@ -97,6 +97,11 @@ def cpu_seconds(processes: list[psutil.Process]) -> float:
     return _total(processes, lambda each: sum(each.cpu_times()[:4]))
 
 
+def memory_bytes(pid: int) -> float:
+    """Return the resident memory of a process and its descendants."""
+    return _total(process_tree(pid), lambda each: each.memory_info().rss)
+
+
 def _usage(brokers: list[int], clients: list[int], schedule: Schedule) -> dict[str, float]:
     """Watch the processes until the window ends."""
     peak, readings, stolen_s = 0.0, [], psutil.cpu_times().steal
@@ -104,8 +109,7 @@ def _usage(brokers: list[int], clients: list[int], schedule: Schedule) -> dict[s
     for until in (schedule.begin, schedule.end):
         while (left_s := until - time.monotonic()) > 0:
             time.sleep(min(left_s, _MEMORY_SAMPLE_S))
-            for pid in brokers:
-                peak = max(peak, _total(process_tree(pid), lambda each: each.memory_info().rss))
+            peak = max(peak, *map(memory_bytes, brokers))
         sides = ([each for pid in brokers for each in process_tree(pid)], client_processes)
         cpu_s = [cpu_seconds(side) for side in sides]
         readings.append((time.monotonic(), *cpu_s))

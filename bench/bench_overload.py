@@ -1,0 +1,109 @@
+"""``hatch run bench overload``: a quiet producer beside a client that saturates the brokers.
+
+StreamBus, release 0.8.0 and default Kafka take turns. Needs Linux and Java.
+"""
+
+from __future__ import annotations
+
+import argparse
+import sys
+import tempfile
+from contextlib import ExitStack
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+
+from bench.bench_quiet import RELEASE_COMMIT
+from bench.overload.catching_up import read_amplification
+from bench.overload.neighbours import SHAPES, Outcome, measure
+from bench.quiet.site import RELEASE, THIS
+from bench.report import (
+    Report,
+    Row,
+    Sample,
+    Target,
+    at_most,
+    compare,
+    interleave,
+    ratio_at_least,
+    ratio_at_most,
+)
+from bench.workloads.clusters import Kafka, streambus
+from tests.releases.archive import installed
+
+_PARTS = (*SHAPES, "catch-up")
+_KAFKA = "Kafka"
+_LEAD_IN_S, _KAFKA_WARM_UP_S = 3, 20
+
+
+def _take_turns(
+    name: str, pythons: dict[str, str], repeats: int, seconds: float
+) -> dict[str, list[Outcome]]:
+    shape = SHAPES[name]
+    with ExitStack() as stack:
+        systems = {label: partial(streambus, shape, python=each) for label, each in pythons.items()}
+        if shape.brokers == 1:
+            systems[_KAFKA] = partial(Kafka(1, stack).resumed, shape)
+        outcomes: dict[str, list[Outcome]] = {label: [] for label in systems}
+        for turn in range(repeats):
+            for label in reversed(systems):  # Kafka is suspended after its first turn
+                lead_in_s = _KAFKA_WARM_UP_S if label == _KAFKA and turn == 0 else _LEAD_IN_S
+                with systems[label]() as cluster:
+                    outcomes[label].append(measure(cluster, name, lead_in_s, seconds))
+                print(name, label, outcomes[label][-1], flush=True)
+    return outcomes
+
+
+def _neighbour_rows(name: str, outcomes: dict[str, list[Outcome]]) -> list[Row]:
+    def row(what: str, field: str, unit: str, baseline: str, target: Target | None = None) -> Row:
+        samples = {
+            label: Sample(tuple(getattr(each, field) for each in turns))
+            for label, turns in outcomes.items()
+        }
+        return compare(
+            f"{name}: {what}", samples, unit, ours=THIS, baseline=baseline, target=target
+        )
+
+    peer, floor = (_KAFKA, 1) if _KAFKA in outcomes else (RELEASE, 0.25)
+    rows = [
+        row("quiet producer, p50", "p50_ms", "ms", peer),
+        row("quiet producer, p99", "p99_ms", "ms", peer, ratio_at_most(floor)),
+        row("broker memory", "memory_mb", "MB", peer, at_most(125)),
+        row("busy client", "busy_records_per_s", "records/s", RELEASE, ratio_at_least(0.9)),
+    ]
+    if peer == _KAFKA:
+        return [*rows, row("busy client", "busy_records_per_s", "records/s", peer)]
+    return [*rows, row("leaders and in-sync sets", "changes", "changes", peer, at_most(0))]
+
+
+def _catch_up_row(pythons: dict[str, str]) -> Row:
+    turns = {label: partial(read_amplification, each) for label, each in pythons.items()}
+    what, samples = "catch-up: read per byte served", interleave(turns, repeats=1)
+    return compare(what, samples, "bytes", ours=THIS, baseline=RELEASE, target=at_most(1.3))
+
+
+def main(arguments: list[str]) -> int:
+    """Run the suite; return an exit code."""
+    parser = argparse.ArgumentParser(prog="hatch run bench overload", description=__doc__)
+    add = parser.add_argument
+    add("--only", nargs="+", choices=_PARTS, default=_PARTS, help="parts to run")
+    add("--python", help=f"an interpreter with {RELEASE}; created by default")
+    add("--seconds", type=int, default=10, help="length of a measurement")
+    add("--repeats", type=int, default=3, help="measurements of each system")
+    add("--record", action="store_true", help="save the results")
+    add("--strict", action="store_true", help="exit 1 if a floor is missed")
+    options = parser.parse_args(arguments)
+    shown = {"seconds": options.seconds, "repeats": options.repeats}
+    if min(shown.values()) < 1:
+        parser.error("--seconds and --repeats must be at least 1")
+    report = Report("overload", title="A quiet client beside a busy one", options=shown, seed=1)
+    with tempfile.TemporaryDirectory(prefix="streambus-bench-") as home:
+        earlier = options.python or installed(RELEASE_COMMIT, Path(home))
+        pythons = {THIS: sys.executable, RELEASE: str(earlier)}
+        for part in options.only:
+            if part in SHAPES:
+                rows = _neighbour_rows(part, _take_turns(part, pythons, **shown))
+            else:
+                rows = [_catch_up_row(pythons)]
+            report.add(*(replace(row, part=part) for row in rows))
+    return report.finish(save=options.record, strict=options.strict)

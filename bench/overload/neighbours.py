@@ -1,0 +1,130 @@
+"""What a quiet producer sees while a busy client, in another process, saturates the brokers."""
+
+from __future__ import annotations
+
+import itertools
+import math
+import multiprocessing
+import os
+import threading
+import time
+from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
+from contextlib import ExitStack
+from importlib import import_module
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from bench.replay import Replay, Traffic, encode_requests
+from bench.report import percentile
+from bench.workloads.clients import SETUP_S_MAX, count_records, prime
+from bench.workloads.shapes import Shape
+from bench.workloads.turn import memory_bytes, new_topic
+
+if TYPE_CHECKING:
+    from bench.workloads.clients import Job
+    from bench.workloads.clusters import Cluster
+
+SHAPES = {
+    "bulk": Shape(1, 12, 8, 0, 0, 100),
+    "fleet": Shape(1, 100, 100, 0, 0, 200),
+    "cluster": Shape(3, 200, 8, 0, 0, 1000),
+}
+_REPLAYED = {"bulk": Traffic(8, 1, 4000, 100), "fleet": Traffic(100, 50, 2, 200)}
+_QUIET_INTERVAL_S = 0.02
+
+
+class Outcome(NamedTuple):
+    """One turn. ``changes`` counts the changes of a leader or an in-sync set that polling saw."""
+
+    p50_ms: float
+    p99_ms: float
+    busy_records_per_s: float
+    memory_mb: float
+    changes: int
+
+
+def _replay(job: Job, traffic: Traffic, requests: list[bytes], seconds: float) -> float:
+    with ExitStack() as stack:
+        replay = Replay(traffic, {int(job.address.rpartition(":")[2]): requests}, stack)
+        rate = replay.run(seconds)
+    if count_records(job) != job.shape.partitions + replay.records:
+        raise RuntimeError("the broker refused some requests")
+    return rate
+
+
+def _produce(job: Job, seconds: float) -> float:
+    """Keep the queues of several confluent-kafka producers full; return the acknowledged rate."""
+    failures = []
+    settings = job.kafka_settings() | {
+        "queue.buffering.max.messages": 20_000,
+        "delivery.report.only.error": True,
+        "on_delivery": lambda error, _: failures.append(error),
+    }
+    library = import_module("confluent_kafka")
+    producers = [library.Producer(settings) for _ in range(job.shape.producers)]
+    turns, value = itertools.cycle(producers), os.urandom(job.shape.mean_bytes)
+    queued, end_s = 0, time.monotonic() + seconds
+    while time.monotonic() < end_s:
+        producer = next(turns)
+        try:
+            for _ in range(100):
+                producer.produce(job.topic, value, key=b"%d" % queued)
+                queued += 1
+            producer.poll(0)
+        except BufferError:
+            producer.poll(0.005)
+    return (queued - len(failures) - sum(map(len, producers))) / seconds
+
+
+def _quiet_latencies_ms(producer: Any, topic: str, seconds: float) -> list[float]:
+    """A record that fails, or gets no response, has an infinite latency."""
+    latencies: list[float] = []
+
+    def delivered(error: object, record: Any) -> None:
+        latencies.append(math.inf if error else record.latency() * 1000)
+
+    end_s = time.monotonic() + seconds
+    while time.monotonic() < end_s:
+        producer.produce(topic, bytes(200), on_delivery=delivered)
+        producer.poll(0)
+        time.sleep(_QUIET_INTERVAL_S)
+    unanswered: int = producer.flush(SETUP_S_MAX)
+    return latencies + [math.inf] * unanswered
+
+
+def _watch(cluster: Cluster, job: Job, done: threading.Event) -> tuple[float, int]:
+    """Return the largest broker's peak memory in MB, and the changes of partition state."""
+    admin, peak_bytes, states = cluster.admin(job.shape), 0.0, []
+    while not done.wait(0.5):
+        partitions = admin.list_topics(job.topic, SETUP_S_MAX).topics[job.topic].partitions
+        states.append({(p.id, p.leader, frozenset(p.isrs)) for p in partitions.values()})
+        peak_bytes = max(peak_bytes, *map(memory_bytes, cluster.pids))
+    return peak_bytes / 1e6, sum(len(new - old) for old, new in itertools.pairwise(states))
+
+
+def measure(cluster: Cluster, name: str, lead_in_s: float, seconds: float) -> Outcome:
+    """Saturate the brokers with one of `SHAPES`, and measure after the lead-in."""
+    shape, done = SHAPES[name], threading.Event()
+    busy = new_topic(cluster, "listener", shape, prime)
+    quiet = new_topic(cluster, "listener", shape._replace(partitions=1), prime)
+    producer = quiet.producer()
+    _quiet_latencies_ms(producer, quiet.topic, 0.1)  # connects, and gets a producer id
+    os.sync()  # earlier writes must not slow this turn's fsyncs
+    with (
+        ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as process,
+        ThreadPoolExecutor(1) as thread,
+    ):
+        process.submit(count_records, busy).result()  # the process has finished its imports
+        if traffic := _REPLAYED.get(name):
+            requests = encode_requests(traffic, busy.topic, range(shape.partitions))
+            rate = process.submit(_replay, busy, traffic, requests, lead_in_s + seconds)
+        else:
+            rate = process.submit(_produce, busy, lead_in_s + seconds)
+        watched = thread.submit(_watch, cluster, busy, done)
+        try:
+            time.sleep(lead_in_s)
+            latencies = _quiet_latencies_ms(producer, quiet.topic, seconds)
+        finally:
+            done.set()
+    return Outcome(
+        percentile(latencies, 0.5), percentile(latencies, 0.99), rate.result(), *watched.result()
+    )
