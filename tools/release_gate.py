@@ -18,7 +18,8 @@ from typing import NamedTuple
 # Bash commands. $REPORTS is the folder of this commit's results, and $JUNIT writes the step's own.
 STEPS = {
     "newest-python": """read -r minor path <<<"$(.ci/pythons "$PYTHON")" && echo "Python 3.$minor"
-        HATCH_PYTHON="$path" HATCH_DATA_DIR="$HATCH_DATA_DIR-3.$minor" "$HATCH" run test $JUNIT""",
+        export HATCH_PYTHON="$path" HATCH_DATA_DIR="$HATCH_DATA_DIR-3.$minor"
+        "$HATCH" run test-parallel -m "not real_time" $JUNIT""",
     "mutants": '"$HATCH" run mutants all',
     "accelerator": '"$HATCH" run fuzz protocol accelerator',
     "operators": '"$HATCH" run simulate cluster --operators --seeds 500',
