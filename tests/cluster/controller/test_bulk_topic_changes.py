@@ -39,12 +39,13 @@ def test_kafka_names_are_not_compared_pairwise(running: EmbeddedBroker) -> None:
     assert len(compared) <= len(topics)
 
 
+@pytest.mark.real_time
 def test_a_small_request_overtakes_a_large_one(running: EmbeddedBroker) -> None:
     misspelt = NewTopic("t", 1, 1, {"retention_mss": "1"})
     with RawClient(running.address) as client:
-        large, small = (CreateTopicsRequest((misspelt,) * n, 60_000, True) for n in (500, 1))
+        large, small = (CreateTopicsRequest((misspelt,) * n, 60_000, True) for n in (2_000, 1))
         client.socket.sendall(client.encode(large) + client.encode(small))
-        assert [len(client.receive().topics) for _ in range(2)] == [1, 500]
+        assert [len(client.receive().topics) for _ in range(2)] == [1, 2_000]
 
 
 def test_unknown_settings_are_not_explained_by_the_thousand(running: EmbeddedBroker) -> None:
