@@ -1,11 +1,13 @@
-"""A short slice of `simulate consistency`, and the bugs that it has to find."""
+"""A short slice of `simulate consistency`."""
 
 from collections import Counter
 
 import pytest
 
-from tests.consistency.mutants import BUGS, first_failure
+from tests.cluster.mutant_injection import changed_functions
+from tests.consistency.mutants import BUGS
 from tests.consistency.scenario import WORKLOADS, ConsistencyScenario
+from tests.support.seeded_bugs import Mutant
 
 
 def test_guarantees_hold_for_every_program():
@@ -24,5 +26,6 @@ def test_a_seed_repeats_exactly():
 
 
 @pytest.mark.parametrize("name", BUGS)
-def test_a_seeded_bug_is_found(name):
-    assert first_failure(name, 150)
+def test_the_mutant_applies(name):
+    """``hatch run mutants consistency`` searches for the seed that kills it."""
+    assert all(changed_functions(Mutant(name, *change, "")) for change in BUGS[name].changes)

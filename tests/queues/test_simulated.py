@@ -1,12 +1,12 @@
-"""A short slice of `simulate queues`, and the seeded bugs that its checks have to find."""
+"""A short slice of `simulate queues`."""
 
 from collections import Counter
 
 import pytest
 
-from tests.cluster.mutant_injection import injected
+from tests.cluster.mutant_injection import changed_functions, injected
 from tests.queues.culprits import CulpritScenario
-from tests.queues.mutants import MUTANTS, first_failing_seed
+from tests.queues.mutants import MUTANTS
 from tests.queues.routine import RoutineScenario
 from tests.queues.scenario import QueueScenario
 from tests.support.history import CheckFailedError
@@ -45,7 +45,6 @@ def test_a_seed_repeats_exactly():
     assert QueueScenario(5, short=True).run() == QueueScenario(5, short=True).run()
 
 
-@pytest.mark.timeout(900)
-@pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
-def test_a_seeded_bug_is_found(mutant):
-    assert first_failing_seed(mutant, range(200)) is not None
+def test_the_mutants_apply():
+    """``hatch run mutants queues --simulate`` searches for the seeds that kill them."""
+    assert all(map(changed_functions, MUTANTS))
