@@ -166,6 +166,7 @@ def test_migrations_need_no_remedy_but_truncated_rows_stay_until_one(copies):
     assert all("ADD UNIQUE" in each for each in copies.followed)
     copies.sql("truncate kept; insert into kept values (2)")
     wait_for(copies, ["shop"], ("public.kept", "stale", "truncate"))
+    wait_for(copies, SINKS, ("shop.public.kept", "stale", "truncate"))
     copies.reset("shop", "--accept-gap")
     copies.sql("alter table kept alter v type text using 'new'")
     copies.running["copy"].wait(lambda: "new" in repr(copies.rows("copy", "kept")))

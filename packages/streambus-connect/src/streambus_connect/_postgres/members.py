@@ -40,9 +40,10 @@ _MISSED: dict[Missed, tuple[str, str]] = {
     "attach": ("a partition was attached to {} without records", "if it had rows,"),
     "rename": ("changes of {} went to another topic while it had another name", "to get them,"),
     "events": ("the first events of {} were not read", "provide SELECT and a free slot, and"),
+    "emptied": ("TRUNCATE of {} reaches only sinks with follow_migrations", "for other sinks,"),
     "detach": ("a partition has left {}, and sinks keep its rows", "to remove them,"),
 }
-_REMOVALS = ("truncate", "partition", "key", "omitted", "repeat", "detach")
+_REMOVALS = ("truncate", "partition", "key", "omitted", "repeat", "emptied", "detach")
 
 
 _REPAIRED = ("key", "omitted", "partition", "repeat", "alter")
@@ -206,7 +207,7 @@ class Members:
             member.miss("key")
         if not drift.has_new_values:
             return
-        is_repairable = member.missed in (None, "detach")
+        is_repairable = member.missed in (None, "emptied", "detach")
         is_wanted = settings.snapshot and settings.snapshot_on_change and is_repairable
         if name in position.pending or (is_wanted and table.layout.key and self._can_copy(table)):
             self._copy_again(name, replace(member))
@@ -252,8 +253,10 @@ class Members:
                 remedy = " ".join(
                     [*filter(None, steps), snapshot_remedy(self._context.name, [name])]
                 )
-                is_error = reason != "detach"  # the usual way to expire rows that a lake keeps
-                yield TableState(name, "stale", reason, problem.format(name), remedy, is_error)
+                # Detaching is the usual way to expire rows that a lake keeps.
+                is_error = reason not in ("detach", "emptied")
+                code = "truncate" if reason == "emptied" else reason
+                yield TableState(name, "stale", code, problem.format(name), remedy, is_error)
         for each in self._publication.outermost:
             for number, name, origin in self._publication.exclusions.withheld(each):
                 key = "columns" if number else "tables"

@@ -22,9 +22,12 @@ Place = tuple[int, int]
 """A table's OID, and a column's number or 0."""
 Missed = Literal[
     "events", "truncate", "key", "omitted", "partition", "repeat", "alter", "attach", "rename",
-    "detach",
+    "emptied", "detach",
 ]  # fmt: skip
-"""The events that make a table stale, the most serious first."""
+"""The events that make a table stale, the most serious first.
+
+``emptied`` is a TRUNCATE that has a marker, so that each sink follows or reports it.
+"""
 _BasicMissed = Literal["truncate", "attach", "rename"]
 
 
@@ -89,7 +92,7 @@ class Member(Struct, omit_defaults=True):
         """Record an event, unless a more serious one is recorded."""
         self.missed = min(event, self.missed or event, key=get_args(Missed).index)
         self.basic_missed = _basic(self.missed)
-        self.keeps_rows |= event in ("truncate", "detach")
+        self.keeps_rows |= event in ("truncate", "emptied", "detach")
 
     def without_missed(self) -> Member:
         """A copy that is no longer stale."""

@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING
 
 from streambus_connect._plugin import Context, Limits, Snapshot, SourceRecord
 from streambus_connect._postgres.catalog import is_partition, read_definition, read_types
+from streambus_connect._postgres.definitions import Definitions
 from streambus_connect._postgres.members import Members
 from streambus_connect._postgres.pgoutput import (
     Begin,
@@ -39,7 +40,7 @@ from streambus_connect._postgres.records import (
     outbox_columns,
     transaction_members,
 )
-from streambus_connect._postgres.shapes import Field
+from streambus_connect._postgres.shapes import Field, has_had
 from streambus_connect._postgres.slot import Slot, await_writers
 from streambus_connect._postgres.snapshot import Round
 from streambus_connect._rows.offsets import OFFSETS_COLUMNS
@@ -54,6 +55,7 @@ if TYPE_CHECKING:
     from streambus_connect._postgres.publication import Publication
     from streambus_connect._postgres.settings import PostgresSettings
     from streambus_connect._postgres.tables import Table
+    from streambus_connect._rows.definitions import TableDefinition
 
 RECONCILE_S = 5.0
 """How often the catalog is read for tables that were added or have left the publication."""
@@ -80,6 +82,8 @@ class Reader:
         self._formats: dict[int, TableFormat | OutboxFormat | None] = {}
         self._topics: dict[str, str] = {}
         self._tables: dict[str, TableId] = {}  # by topic
+        self._definitions = Definitions(connection, publication)
+        self._defined: dict[str, TableDefinition] = {}  # by topic
         self._relations: dict[int, Relation] = {}
         self._unrepeatable: set[int] = set()  # keyless tables and outboxes
         self._omitted_until: dict[
@@ -131,11 +135,13 @@ class Reader:
 
     def snapshot_events(self) -> SnapshotEvents:
         """What the last ``read`` has done to the snapshots of tables other than outboxes."""
-        names, topics = (
-            (self.members.copying(), self._batch.started, self._batch.ended),
-            self._topics,
+        batch, members = self._batch, self._position.tables
+        keeping = [x for x in batch.started if x in members and members[x].keeps_rows]
+        unfinished, started, ended, kept = (
+            {self._topics[x] for x in names if x in self._topics}
+            for names in (self.members.copying(), batch.started, batch.ended, keeping)
         )
-        return SnapshotEvents(self._tables, *({topics[x] for x in y if x in topics} for y in names))
+        return SnapshotEvents(self._tables, unfinished, started, ended, kept, self._defined)
 
     def _reconcile(self) -> None:
         settings, lineage = self._settings, self._position.lineage
@@ -146,6 +152,12 @@ class Reader:
             if not settings.is_outbox(name):
                 topic = self._topics[name] = self._publication.topic(name)
                 self._tables[topic] = TableId(prefix, selected[name].schema, selected[name].table)
+        if self.members.can_replace:
+            self._definitions.refresh(
+                self._position.tables, self.members.paused, copies=settings.snapshot
+            )
+            found = self._definitions.by_name.items()
+            self._defined = {self._publication.topic(name): each for name, each in found}
         if lineage.aliases != withheld or (added and withheld):
             self._formats.clear()
         paused = {x.oid for x in self._publication.tables.values() if x.name in self.members.paused}
@@ -288,7 +300,8 @@ class Reader:
                 elif type(message) is Relation:
                     self._on_relation(described := message)
                 elif type(message) is Truncate:
-                    self._on_truncate(message)
+                    if count >= position.changes:  # otherwise it was delivered before a restart
+                        yield from self._on_truncate(message)
                     described = None
             yield
 
@@ -322,10 +335,21 @@ class Reader:
         if self._publication.exclusions.hides_partition(oid, described.oid, name):
             self._omitted_until[oid], self._reconcile_at = math.inf, -math.inf
 
-    def _on_truncate(self, message: Truncate) -> None:
+    def _on_truncate(self, message: Truncate) -> Iterator[None]:
+        """Mark a snapshot of no rows. Its start must precede its table's records in the batch."""
+        batch, members = self._batch, self.members
+        if members.can_replace and (batch.records or batch.started):
+            batch.is_full = True
+            yield
         for name, member in self._position.tables.items():
-            if member.oid in message.oids and member.missed != "truncate":
-                self.members.miss(name, "truncate")
+            if member.oid not in message.oids:
+                continue
+            missed = member.missed
+            members.miss(name, "emptied" if members.can_replace else "truncate")
+            if members.can_replace and member.keeps_rows:  # and no scheduled copy replaces them
+                batch.started.add(name)
+                batch.ended |= {name}.difference(self._position.pending)
+            if member.missed != missed:
                 self._reconcile_at = -math.inf
 
     def _format(self, relation: Relation) -> TableFormat | OutboxFormat | None:
@@ -338,7 +362,7 @@ class Reader:
                 return None
             relation.schema, relation.table = name.split(".", 1)
         elif relation.oid not in self._publication.catalog or (
-            name in self._publication.tables and name not in known
+            name in self._publication.tables and (name not in known or self._unknown(relation))
         ):
             self._reconcile()
         for other, member in self._position.tables.items():
@@ -356,12 +380,22 @@ class Reader:
             self.members.miss(name, "omitted")
             self._reconcile_at = -math.inf
             return None
+        shape = self._position.tables[name].shape if name in self._position.tables else None
+        if shape and not has_had(shape, self._unknown(relation) - hidden):
+            self.members.miss(name, "alter")  # a column was added, and renamed before it was seen
+            self._reconcile_at = -math.inf
         database, topic = connection.database, self._publication.topic(name)
         form = TableFormat(settings, context, database, topic, relation, definition, types, hidden)
         (self._unrepeatable.discard if form.key else self._unrepeatable.add)(relation.oid)
         if (table := self._publication.tables.get(name)) and table.layout.key != definition.key:
             self._reconcile_at = -math.inf  # sinks may lack rows until the table is copied again
         return form
+
+    def _unknown(self, relation: Relation) -> set[str]:
+        """The columns that the relation's table lacked at the last look at the catalog."""
+        table = self._publication.catalog.get(relation.oid)
+        names = table.layout.names if table else set()
+        return {each.name for each in relation.columns} - names if names else set()
 
     def _hidden(self, name: str, relation: Relation, definition: Definition) -> set[str] | None:
         """The columns to omit from a relation's changes; None to omit the changes."""

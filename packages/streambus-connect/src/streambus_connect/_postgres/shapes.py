@@ -73,6 +73,11 @@ class Shape(Struct, array_like=True):
     labels: tuple[int, int] | None = None
     names: bytes = b""
 
+    @property
+    def used(self) -> set[bytes]:
+        """The checksums in ``names``."""
+        return {self.names[x : x + 2] for x in range(0, len(self.names), 2)}
+
     def pack(self) -> str:
         """The form in a position, which costs little to copy."""
         return b64encode(msgpack.encode(self)).decode()
@@ -112,6 +117,11 @@ def stored_key(packed: str | None, layout: Layout) -> set[str]:
     return {each.name for each in layout.fields if _identity(each) in key}
 
 
+def has_had(packed: str, names: Collection[str]) -> bool:
+    """Whether a shape or its predecessors had published columns with all these names."""
+    return {_name(Field(0, x)) for x in names} <= msgpack.decode(b64decode(packed), type=Shape).used
+
+
 class Published:
     """The part of a table that records contain now.
 
@@ -146,7 +156,8 @@ class Published:
     def drift(self, packed: str) -> Drift:
         """Compare the table with an earlier shape, whose names ``shape`` then includes."""
         now, then = self.shape, msgpack.decode(b64decode(packed), type=Shape)
-        used = {then.names[x : x + 2] for x in range(0, len(then.names), 2)}
+        used, now.width = then.used, max(now.width, then.width)
+        unseen = set(range(then.width + 1, now.width)) - {x.number for x in self._layout.fields}
         now.names = b"".join(sorted(used.union(map(_name, self._fields))))
         known = {int.from_bytes(then.columns[x : x + 3]) for x in range(0, len(then.columns), 3)}
         replaced = [x for x, file in now.files.items() if then.files.get(x, file) != file]
@@ -156,6 +167,7 @@ class Published:
             each.number <= then.width
             or each.name in filled
             or each.generated
+            or unseen  # a column that was added and dropped since may have had this name
             or _name(each) in used  # sinks may still have the values of a dropped column
             for each in self._fields
             if _identity(each) not in known

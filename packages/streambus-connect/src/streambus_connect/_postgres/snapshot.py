@@ -212,7 +212,8 @@ class Round:
         if not (key and cursor and (cursor.table, cursor.order) == (table.name, order)):
             if cursor and cursor.table != table.name and self._settings.is_outbox(table.name):
                 position.suspended = position.suspended or cursor
-            if replaces := self._can_replace and not position.tables[table.name].keeps_rows:
+            replaces = self._can_replace and not position.tables[table.name].keeps_rows
+            if self._can_replace:
                 batch.started.add(table.name)
                 batch.ended.discard(table.name)
             if cursor and cursor.table == table.name and cursor.rows:

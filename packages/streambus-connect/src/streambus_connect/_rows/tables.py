@@ -16,6 +16,7 @@ if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Mapping
 
     from streambus_connect._rows.changes import Row
+    from streambus_connect._rows.definitions import TableDefinition
 
 
 class TableId(NamedTuple):
@@ -45,11 +46,20 @@ class TableError(OutageError):
     Attributes:
         topic: The topic.
         finding: The problem and its remedy.
+        reason: The code in the topic's state.
     """
+
+    reason = "table"
 
     def __init__(self, topic: str, finding: Finding) -> None:
         super().__init__(f"{finding.problem}; to continue: {finding.remedy}")
         self.topic, self.finding = topic, finding
+
+
+class MigrationError(TableError):
+    """A table cannot follow its source. The source's next look at its catalog may resolve this."""
+
+    reason = "migration"
 
 
 class SlowWriteError(OutageError):
@@ -65,12 +75,16 @@ class SnapshotEvents:
         unfinished: The topics whose snapshot is running or scheduled afterwards.
         started: The topics whose snapshot began before their first record in this batch.
         ended: The topics whose snapshot is complete with this batch.
+        kept: The started topics whose sinks may keep rows that were truncated or detached.
+        definitions: The definition of each topic's table.
     """
 
     tables: Mapping[str, TableId] = field(default_factory=dict)
     unfinished: Collection[str] = ()
     started: Collection[str] = ()
     ended: Collection[str] = ()
+    kept: Collection[str] = ()
+    definitions: Mapping[str, TableDefinition] = field(default_factory=dict)
 
 
 class TableSource(Source):
@@ -104,7 +118,7 @@ class TableFacts(NamedTuple):
         row_count: Its rows, including those of other writers.
         key: The fields that identify a row, besides those of the record's key.
         unique: The other fields whose outdated values could conflict with a new row.
-        is_exclusive: Whether the operator has declared that all its rows belong to the topic.
+        is_exclusive: Whether all its rows are declared or known to belong to the topic.
     """
 
     row_count: int
@@ -123,12 +137,29 @@ class TableSink(Sink):
         is_copy: Whether the settings ask for tables that equal their source.
         may_skip: Whether only the result of changes matters, so that a snapshot can replace them.
         source_tables: The source table of each topic that has a marker. The runtime sets it.
+        definitions: The latest definitions of those tables. The runtime sets them too.
+        follows_migrations: Whether the sink follows TRUNCATE, and the runtime calls ``migrate``.
     """
 
     rows_max: ClassVar[int] = 10_000
     is_copy = False
     may_skip = True
+    follows_migrations = False
     source_tables: Mapping[str, TableId] = {}
+    definitions: Mapping[str, TableDefinition] = {}
+
+    def migrate(self, topic: str, at: Positions, *, is_replaced: bool) -> Finding | None:
+        """Make a topic's table fit its definition, or raise `MigrationError`.
+
+        Args:
+            topic: A topic in ``definitions``. It does not exist while its table has had no row.
+            at: All stored positions of the topic.
+            is_replaced: Whether a snapshot follows that has every row which is in the table.
+
+        Returns:
+            What the sink has kept although the source has dropped it.
+        """
+        raise NotImplementedError
 
     @abstractmethod
     def facts(self, topic: str) -> TableFacts:

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from streambus_client import Producer, TopicPartition
     from streambus_connect._runtime.task import Task
 
-Missed = Literal["history", "position", "snapshot", "rows", "others"]
+Missed = Literal["history", "position", "snapshot", "truncate", "rows", "others"]
 _SURPLUS = (
     "if the table has no other writer, set exclusive = true and run `{reset} --to earliest`;"
     " to keep the rows, run `{reset} --accept-gap`"
@@ -35,6 +35,10 @@ _MISSED = {
     "snapshot": (
         "a snapshot of {topic} could not replace its earlier rows, so deleted rows may remain",
         "{snapshot}, or remove the rows yourself and run `{reset} --accept-gap`",
+    ),
+    "truncate": (
+        "the copy of {topic} keeps rows that were truncated or detached in the source",
+        "{snapshot}, or keep the rows with `{reset} --accept-gap`",
     ),
     "rows": ("the copy of {topic} has rows that its last snapshot lacks", _SURPLUS),
     "others": ("the copy of {topic} also has rows that the topic has not written", _SURPLUS),
@@ -187,11 +191,13 @@ class Coverage:
             {x: replace(entry, start=self.entries[x].start, since=starts[x]) for x in starts}
         )
 
-    def on_snapshot_missed(self, partitions: Iterable[TopicPartition], snapshot_ms: int) -> None:
+    def on_snapshot_missed(
+        self, partitions: Iterable[TopicPartition], snapshot_ms: int, missed: Missed = "snapshot"
+    ) -> None:
         """Note that a snapshot only adds and updates rows."""
         self.store(
             {
-                x: replace(self.entries[x], missed="snapshot", snapshot_ms=snapshot_ms)
+                x: replace(self.entries[x], missed=missed, snapshot_ms=snapshot_ms)
                 for x in partitions
             }
         )

@@ -205,7 +205,7 @@ class Destination:
             except (TableError, RefusedRecordError) as error:
                 if not self.pauses_topics:
                     raise
-                reason = "table" if isinstance(error, TableError) else "invalid_record"
+                reason = error.reason if isinstance(error, TableError) else "invalid_record"
                 self.refused[error.topic] = reason, error.finding.problem, error.finding.remedy
                 pending.append((batches, target))
 

@@ -17,6 +17,7 @@ from msgspec.structs import replace
 from streambus_client import TopicPartition
 from streambus_client.errors import NotAllowedError, TopicNotFoundError
 from streambus_connect._config.options import INTERNAL_PREFIX, SourceOptions, is_topic_name
+from streambus_connect._rows.definitions import TableDefinition  # noqa: TC001 - for msgspec
 from streambus_connect._rows.tables import TableId, TableSource, snapshot_remedy
 from streambus_connect._runtime.cluster import available_offsets, ensure_topic, retained_offsets
 
@@ -42,6 +43,10 @@ class Marker(msgspec.Struct, frozen=True, kw_only=True):
         time_ms: When the snapshot started, which identifies it.
         starts: The offset of each partition at that time. Further partitions start at 0.
         is_repeat: Whether the source had published the table before.
+        keeps_rows: Whether the snapshot lacks truncated or detached rows, and nobody requested it.
+            Only sinks that follow migrations remove those. TRUNCATE is such a snapshot of no rows.
+        definition: The table's columns and key.
+        is_due: Whether a snapshot is scheduled or running, which will have that definition.
     """
 
     version: Literal[1] = 1
@@ -52,6 +57,9 @@ class Marker(msgspec.Struct, frozen=True, kw_only=True):
     time_ms: int = 0
     starts: tuple[int, ...] = ()
     is_repeat: bool = False
+    keeps_rows: bool = False
+    definition: TableDefinition | None = None
+    is_due: bool = False
 
     def start(self, where: TopicPartition) -> int:
         """The records from this offset on add up to the table, once the snapshot is complete."""
@@ -65,6 +73,11 @@ def _read(task: Task, offsets: range) -> Iterator[tuple[bytes | None, Marker | N
             with suppress(msgspec.DecodeError, UnicodeError):  # a tombstone, or a newer version
                 marker = msgspec.json.decode(value or b"", type=Marker)
             yield key, marker
+
+
+def _defined(marker: Marker, last: Marker, now: TableDefinition | None, is_due: bool) -> Marker:
+    definition = now.after(last.definition) if now else last.definition
+    return replace(marker, definition=definition, is_due=is_due)
 
 
 class MarkerReader:
@@ -115,6 +128,7 @@ class MarkerWriter:
         self._source = source
         self._task, self._options, self._prefix = task, options, f"{task.connector.name}/"
         self._markers: dict[str, Marker] = {}
+        self._defined: dict[str, tuple[TableDefinition | None, bool]] = {}
         try:
             task.admin.check_permission("read", MARKER_TOPIC)
             task.admin.check_permission("write", MARKER_TOPIC)
@@ -136,6 +150,7 @@ class MarkerWriter:
         for name in unmarked.union(events.started):
             topic, table = self._options.renamed(name), events.tables[name]
             marker = Marker(connector=self._task.connector.name, topic=topic, table=table)
+            marker = replace(marker, keeps_rows=name in events.kept)
             is_started = name in events.started and is_topic_name(topic)
             changed[name] = self._started(marker, markers.get(name)) if is_started else marker
         for name, marker in (markers | changed).items():
@@ -143,6 +158,11 @@ class MarkerWriter:
                 changed[name] = replace(marker, phase="complete")
             elif marker.phase == "copying" and name not in events.unfinished:
                 changed[name] = replace(marker, phase="abandoned")
+            now = events.definitions.get(name), name in events.unfinished
+            if name in changed or now != self._defined.get(name):
+                self._defined[name] = now
+                defined = _defined(changed.get(name, marker), markers.get(name, marker), *now)
+                changed |= {name: defined} if defined != markers.get(name) else {}
         markers |= changed
         return [(self._prefix + name, msgspec.json.encode(each)) for name, each in changed.items()]
 

@@ -108,6 +108,10 @@ class Replacement:
         has_expired = any(each.start > firsts.get(where, 0) for where, each in retained.items())
         if missed and (has_doubt or has_expired or self._is_compacted()):
             missed = "rows"
+        if sink.follows_migrations and marker.topic in sink.definitions:
+            stored = {x: destination.stored[x] for x in positions if x in destination.stored}
+            with failure_points("migrate"):
+                sink.migrate(marker.topic, stored, is_replaced=not missed)
         destination.write([], {where: Position(offset) for where, offset in starts.items()})
         coverage.on_replaced(starts, marker.time_ms, missed)
 

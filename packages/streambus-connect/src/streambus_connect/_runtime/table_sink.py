@@ -8,27 +8,38 @@ from __future__ import annotations
 
 import math
 import time
+from contextlib import suppress
+from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from streambus_client import TopicPartition
+from streambus_connect._failure_points import failure_points
 from streambus_connect._plugin import Position, TableState
+from streambus_connect._rows.tables import MigrationError
 from streambus_connect._runtime.cluster import available_offsets
 from streambus_connect._runtime.markers import Marker, MarkerReader
 from streambus_connect._runtime.ordered_sink import OrderedAttempt
 from streambus_connect._runtime.replacement import Replacement, next_step
-from streambus_connect.errors import InvalidRecordError, OutageError
+from streambus_connect.errors import ConflictError, InvalidRecordError, OutageError
 
 if TYPE_CHECKING:
     from collections.abc import Generator, Mapping
 
     from streambus_client import Producer
     from streambus_connect._config.options import BatchSinkOptions
+    from streambus_connect._plugin import Positions
     from streambus_connect._rows.tables import TableSink
+    from streambus_connect._runtime.coverage import Missed
     from streambus_connect._runtime.task import Task
 
 _RETRY_S_MIN, _RETRY_S_MAX = 1, 10
 _WORK_S = 0.5
 """How long replacements work before the other topics have a turn."""
+
+
+def _unmigrated(error: MigrationError) -> TableState:
+    finding = error.finding
+    return TableState(error.topic, "paused", error.reason, finding.problem, finding.remedy)
 
 
 class TableAttempt(OrderedAttempt):
@@ -47,6 +58,9 @@ class TableAttempt(OrderedAttempt):
         self._replacements: dict[str, Generator[None]] = {}
         self._coverage.snapshot_remedy = self._markers.remedy
         self._destination.pauses_topics = len(options.topics) > 1 or "*" in options.topics[0]
+        self._destination.pauses_topics |= sink.follows_migrations
+        self._unwritten: set[str] = set()  # the topics whose next record was refused
+        self._empty: dict[str, list[Marker]] = {}  # the followed markers of missing topics
 
     def run(self) -> None:
         """Run until the task is stopped, or an error ends the attempt."""
@@ -75,13 +89,18 @@ class TableAttempt(OrderedAttempt):
     def _pause_briefly(self, state: TableState) -> None:
         wait_s = self._retry_s.get(state.table, _RETRY_S_MIN)
         self._retry_s[state.table] = min(2 * wait_s, _RETRY_S_MAX)
-        self._task.context.warn(str(state))
+        if state.reason == MigrationError.reason and wait_s < _RETRY_S_MAX:
+            state = replace(state, is_error=False)  # a record may be newer than its definition
+        else:
+            self._task.context.warn(str(state))
         self._pause(state, wait_s)
 
     def _resume(self, topic: str) -> None:
-        """An error remains in the status until the topic is written."""
+        """A problem remains in the status until the topic is written."""
         del self._resume_at[topic]
-        if not self._task.paused_topics[topic].is_error:
+        if self._sink.follows_migrations:
+            self._reviewed.pop(topic, None)
+        if self._task.paused_topics[topic].phase == "copying":
             del self._task.paused_topics[topic]
         self._commit(self._extend(available_offsets(self._task.admin, topic)))
         self._survey_at = 0
@@ -100,6 +119,9 @@ class TableAttempt(OrderedAttempt):
         except StopIteration:
             del self._replacements[topic]
             self._resume_at[topic] = 0
+        except MigrationError as error:
+            del self._replacements[topic]
+            self._pause_briefly(_unmigrated(error))
         except (InvalidRecordError, OutageError) as error:
             del self._replacements[topic], self._reviewed[topic]
             problem = f"cannot remove the outdated rows of {topic}: {error}"
@@ -108,21 +130,29 @@ class TableAttempt(OrderedAttempt):
 
     def _survey(self) -> None:
         super()._survey()
+        for topic in [x for x, state in self._task.paused_topics.items() if state.phase == "stale"]:
+            self._reviewed.pop(topic, None)  # the kept table may be gone by now
+            self._empty.pop(topic, None)
         self._review()
+        if self._sink.follows_migrations:
+            self._migrate_empty()
 
     def _flush(self) -> None:
         self._review()
         written = {each.topic for each in self._buffer}
         super()._flush()
         for topic in written - self._resume_at.keys():
-            self._task.paused_topics.pop(topic, None)
+            self._unwritten.discard(topic)
             self._retry_s.pop(topic, None)
+            if (state := self._task.paused_topics.get(topic)) and state.phase != "stale":
+                del self._task.paused_topics[topic]
 
     def _commit(self, offsets: Mapping[TopicPartition, int]) -> None:
         refused, self._destination.refused = self._destination.refused, {}
+        self._unwritten.update(refused)
         for topic, (reason, problem, remedy) in refused.items():
             other = self._markers.remedy(topic)
-            if other and reason == "invalid_record" and self._sink.is_copy and self._sink.may_skip:
+            if other and reason != "table" and self._sink.is_copy and self._sink.may_skip:
                 remedy = f"{remedy}, or {other}"
             self._pause_briefly(TableState(topic, "paused", reason, problem, remedy))
         super()._commit({where: x for where, x in offsets.items() if where.topic not in refused})
@@ -130,8 +160,9 @@ class TableAttempt(OrderedAttempt):
     def _review(self) -> None:
         """Act on new markers. No record is written before the markers that precede it are read."""
         if self._markers.refresh():
-            found = self._markers.by_topic.items()
-            self._sink.source_tables = {x: each[0].table for x, each in found if len(each) == 1}
+            found = {x: each[0] for x, each in self._markers.by_topic.items() if len(each) == 1}
+            self._sink.source_tables = {x: each.table for x, each in found.items()}
+            self._sink.definitions = {x: y.definition for x, y in found.items() if y.definition}
         for topic, markers in self._markers.by_topic.items() if self._sink.is_copy else ():
             if self._reviewed.get(topic) == markers or topic in self._replacements:
                 continue
@@ -150,10 +181,15 @@ class TableAttempt(OrderedAttempt):
             for where in self._read
             if where.topic == topic
         }
-        can_replace = len(markers) == 1 and self._sink.may_skip
+        keeps_rows = marker.keeps_rows and not self._sink.follows_migrations
+        can_replace = len(markers) == 1 and self._sink.may_skip and not keeps_rows
         step = next_step(marker, positions, coverage.entries, can_replace=can_replace)
+        migrates = self._sink.follows_migrations and topic in self._sink.definitions
+        if migrates and marker.is_due and marker.phase != "copying":
+            step = "wait"  # the records before the snapshot may not fit the definition
         if step == "report" and coverage.is_durable:
-            coverage.on_snapshot_missed(positions, marker.time_ms)
+            reason: Missed = "truncate" if keeps_rows else "snapshot"
+            coverage.on_snapshot_missed(positions, marker.time_ms, reason)
         elif step in ("wait", "replace"):
             problem = f"{topic} waits for a snapshot that replaces its rows"
             remedy = f"keep the source {marker.connector} running"
@@ -161,3 +197,38 @@ class TableAttempt(OrderedAttempt):
         if step == "replace":
             replacement = Replacement(self._task, self._sink, marker, positions)
             self._replacements[topic] = replacement.steps(self._destination, coverage)
+        elif migrates and step != "wait":
+            stored = self._destination.stored
+            if state := self._migrate(topic, {x: stored[x] for x in positions if x in stored}):
+                self._pause_briefly(state)
+
+    def _migrate(self, topic: str, at: Positions) -> TableState | None:
+        """Return the topic's state if its table cannot follow."""
+        states = self._task.paused_topics
+        try:
+            with failure_points("migrate"):
+                kept = self._sink.migrate(topic, at, is_replaced=False)
+        except MigrationError as error:
+            self._unwritten.discard(topic)
+            return _unmigrated(error)
+        if topic not in self._unwritten:
+            states.pop(topic, None)
+            self._retry_s.pop(topic, None)
+        if kept:
+            state = TableState(topic, "stale", "dropped", kept.problem, kept.remedy, False)
+            states.setdefault(topic, state)
+        return None
+
+    def _migrate_empty(self) -> None:
+        """A table that has had no row has no topic and no owner, so every task follows it."""
+        existing = {each.name for each in self._task.admin.list_topics()}
+        for topic in self._empty.keys() & existing:
+            del self._empty[topic]
+            if TopicPartition(topic, 0) not in self._coverage.entries:
+                self._task.paused_topics.pop(topic, None)
+        for topic in filter(self._options.reads, self._sink.definitions.keys() - existing):
+            if self._empty.get(topic) != (markers := self._markers.by_topic[topic]):
+                self._empty[topic] = markers
+                with suppress(ConflictError):  # the topic exists by now, or was deleted
+                    if state := self._migrate(topic, {}):
+                        self._task.paused_topics[topic], self._empty[topic] = state, []
