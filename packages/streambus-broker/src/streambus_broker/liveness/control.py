@@ -112,6 +112,16 @@ class ControllerService:
         self.leadership.confirm(confirmed_s)
         return confirmed_s
 
+    def confirm_by_heartbeats(self) -> float | None:
+        """Like `confirm_leadership`, but use only the responses that have already arrived."""
+        quorum, confirmed_s = self._quorum, None
+        with suppress(RaftError):
+            if quorum.is_controller:
+                confirmed_s = quorum.server.confirmed_at(self._confirmed_term)
+        if confirmed_s is not None:
+            self.leadership.confirm(confirmed_s)
+        return confirmed_s
+
     async def _leadership_confirmed_s(self, term: int) -> float:
         """Return the last time at which a majority followed this controller, in this term.
 

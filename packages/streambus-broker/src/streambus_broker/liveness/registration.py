@@ -102,6 +102,7 @@ class Registration:
         self._timeout_s = control.failure_detector.timeout_s
         self._refused_since_s: float | None = None
         self._next_check_s = 0.0
+        self._has_had_lease = False
         self._wakeup = asyncio.Event()  # set when the quorum's leader changes
         self._earliest_keepalive_s = 0.0
 
@@ -123,7 +124,7 @@ class Registration:
                 raise RemovedBrokerError(node.config.node_id)
             if self._quorum.is_controller:
                 # Needed even while unregistered: other brokers depend on this controller's leases.
-                await self._renew_own_lease()
+                self._renew_own_lease(await self._control.confirm_leadership())
             if node.registration is None and not node.closing and not self._storage_failed():
                 await self._try_to_register()
                 continue
@@ -137,10 +138,12 @@ class Registration:
             await wait_and_clear(self._wakeup, pause_s)
 
     def send_if_due(self) -> None:
-        """Send the next keepalive early if it is nearly due; called on each Raft heartbeat.
+        """Renew the lease early; called whenever Raft messages arrive.
 
-        An idle broker then wakes up only once for the heartbeat and the keepalive.
+        A keepalive that is nearly due is sent now, so an idle broker wakes up only once. The
+        controller renews its short lease at once: on a busy broker, `run` could be too late.
         """
+        self._renew_own_lease(self._control.confirm_by_heartbeats())
         if self._node.loop.time() >= self._earliest_keepalive_s:
             self._wakeup.set()
 
@@ -397,17 +400,21 @@ class Registration:
         return min(self._timeout_s, reported_s or math.inf)
 
     def _extend_lease(self, requested_s: float, lasts_s: float) -> None:
+        now_s = self._node.steady_s()
+        had_expired = self._has_had_lease and not self.lease.is_valid(now_s)
         self.lease.renew(requested_s, lasts_s)
+        if self.lease.is_valid(now_s):
+            self._has_had_lease = True
+            self._node.lease_lapses += had_expired
         self._node.leads_until_s = self.lease.until_s
 
-    async def _renew_own_lease(self) -> None:
+    def _renew_own_lease(self, confirmed_s: float | None) -> None:
         """As the controller, renew this broker's own lease by a majority's confirmation.
 
         A controller whose data tree has failed stays the controller, because it can still write
         metadata. But its own registration and lease end, as any other broker's would.
         """
         node, control = self._node, self._control
-        confirmed_s = await control.confirm_leadership()
         if confirmed_s is None:
             return
         is_alive = node.registration is not None and not self._storage_failed()

@@ -226,6 +226,7 @@ class LogStore:
         *,
         at_least_one: bool = True,
         stop_offset: int | None = None,
+        uncached_max: int = -1,
     ) -> bytes:
         """Read whole batches, from the batch that holds ``offset`` up to the high watermark.
 
@@ -237,6 +238,7 @@ class LogStore:
             at_least_one: Return the first batch whatever its size.
             stop_offset: Read up to this offset instead of the high watermark. Followers read up to
                 the log end offset.
+            uncached_max: The most batches to read from the tree; -1 for no limit.
 
         Raises:
             StorageError: The tree cannot be read.
@@ -255,7 +257,7 @@ class LogStore:
                 return values[0][TOTALS_BYTES:]
             return b"".join([memoryview(value)[TOTALS_BYTES:] for value in values])
         self.tree_reads += 1
-        return self._read_tree(log, offset, stop, bytes_max, at_least_one)
+        return self._read_tree(log, offset, stop, bytes_max, at_least_one, count_max=uncached_max)
 
     def aborted(self, log: PartitionLog, offset: int) -> AbortedBatches:
         """The filter for the batches that `read` has just returned for an offset."""
@@ -279,7 +281,14 @@ class LogStore:
         return self.remote
 
     def _read_tree(
-        self, log: PartitionLog, offset: int, stop: int, bytes_max: int, at_least_one: bool
+        self,
+        log: PartitionLog,
+        offset: int,
+        stop: int,
+        bytes_max: int,
+        at_least_one: bool,
+        *,
+        count_max: int,
     ) -> bytes:
         partition_id = log.partition_id
         start = batch_key(partition_id, offset)
@@ -295,7 +304,7 @@ class LogStore:
                 if size_bytes > bytes_max and (batches or not at_least_one):
                     break  # before the batch is read from the disk
                 batches.append(memoryview(cursor.value)[TOTALS_BYTES:])
-                if size_bytes >= bytes_max:
+                if size_bytes >= bytes_max or len(batches) == count_max:
                     break
         return b"".join(batches)
 

@@ -127,7 +127,7 @@ def append(node: Node, replica: Replica, batch: bytes | memoryview, acks: int) -
         if log.settings.flushes and not leader_state.followers:  # replicated logs always sync
             node.loop.call_soon(_flush, node, replica)
     base_offset, _ = stored.append(header, batch)
-    after_append(node, replica)
+    after_append(node, replica, header.length)
     done = base_offset, log.next_offset, append_time_ms, header.record_count, header.length
     result: AppendResult = _new_tuple(AppendResult, done)
     return result
@@ -235,7 +235,7 @@ def append_internal(node: Node, replica: Replica, batch: bytes) -> int:
     _, stored = require_leader(node, replica)
     header = read_batch_header(batch)
     base_offset, _ = stored.append(header, batch)
-    after_append(node, replica)
+    after_append(node, replica, header.length)
     return base_offset
 
 

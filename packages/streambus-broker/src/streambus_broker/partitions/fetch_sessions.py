@@ -18,7 +18,7 @@ from streambus_broker.partitions.compaction_marks import marks_size_bytes, missi
 from streambus_broker.partitions.epochs import NO_EPOCH
 from streambus_broker.partitions.node import publish_high_watermark
 from streambus_broker.partitions.rate import Rate
-from streambus_broker.partitions.throttle import Throttle
+from streambus_broker.partitions.throttle import UNLIMITED, Throttle
 from streambus_protocol import (
     FRAME_BYTES_MAX,
     ErrorCode,
@@ -39,12 +39,16 @@ if TYPE_CHECKING:
     from streambus_broker.network.calls import Call
     from streambus_broker.network.connection import Connection
     from streambus_broker.partitions.node import Node
+    from streambus_broker.partitions.replica import Replica
 
 _FRAME_OVERHEAD_BYTES = 256 * 1024
 _RESPONSE_BYTES_MAX = FRAME_BYTES_MAX - _FRAME_OVERHEAD_BYTES
 _THROTTLE_POLL_S = 0.1
 _NOTIFY_DELAY_S = 0.002
 _FOLLOWER_READ_WINDOW_S = 3600.0
+_READ_S_MAX, _COPY_S_MAX = 0.05, 0.01
+"""How long the reads for one response may take: all of them, and those for out-of-sync replicas."""
+_UNCACHED_BATCHES_MAX = 2_000
 
 
 class _Session(Subscriber[int]):
@@ -139,6 +143,7 @@ class FetchSessions:
                     response = retry if state_bytes else response._replace(batches=b"")
                 state_bytes += len(response.batches)
                 errors.append(response)
+        self._node.backpressure.record_progress(session.broker_id)
         responses = errors if state_bytes else errors + self._read_partitions(session)
         if responses or not request.wait_max_ms:
             responses += self._watermarks(session)
@@ -174,6 +179,7 @@ class FetchSessions:
             replica.leading.record_follower_sync(session.broker_id, durable, now_s)
             replica.leading.record_follower_log_start(session.broker_id, log_start)
             publish_high_watermark(node, replica)
+        node.backpressure.record_progress(session.broker_id)
 
     def _check_follower(self, request: ReplicaFetchRequest) -> RefusedError | None:
         """Return an error unless the sender is a currently registered broker."""
@@ -402,12 +408,14 @@ class FetchSessions:
         deferred.respond(ReplicaFetchResponse(0, None, tuple(found)))
 
     def _read_partitions(self, session: _Session) -> list[ReplicaData]:
-        """Read the partitions that have data to send, up to the follower's size limit."""
+        """Read the partitions that have data to send, up to the limits on size and time."""
         node = self._node
         responses: list[ReplicaData] = []
         remaining_bytes = session.bytes_max
+        began_s, copy_s, is_catching_up = node.steady_s(), 0.0, False
         for partition_id in list(session.due):
-            if remaining_bytes <= 0:
+            now_s = node.steady_s()
+            if remaining_bytes <= 0 or (responses and now_s - began_s > _READ_S_MAX):
                 break
             position = session.positions.get(partition_id)
             replica = node.replicas.get(partition_id)
@@ -415,18 +423,10 @@ class FetchSessions:
                 del session.due[partition_id]
                 continue
             log, limit_bytes = replica.stored.log, remaining_bytes
-            throttles: tuple[Throttle, ...] = ()
-            if (
-                session.broker_id not in replica.leading.in_sync
-                and node.live_isr_count(replica) >= replica.leading.min_in_sync
-            ):
-                listed = node.replica_throttles.for_sending(
-                    log.settings, log.partition, session.broker_id
-                )
-                throttles = (self.throttle, *listed)
+            if throttles := self._throttles(replica, session.broker_id):
                 allowed = (each.available_bytes(node.loop.time()) for each in throttles)
                 limit_bytes = min(each for each in (limit_bytes, *allowed) if each is not None)
-                if not limit_bytes:
+                if not limit_bytes or copy_s > _COPY_S_MAX:
                     continue
             if position.offset < log.local_start_offset:  # deleted after the follower requested it
                 del session.due[partition_id]
@@ -439,7 +439,7 @@ class FetchSessions:
             try:
                 batches = b"" if position.offset == log.next_offset else node.store.read(
                     log, position.offset, limit_bytes, at_least_one=not responses,
-                    stop_offset=log.next_offset,
+                    stop_offset=log.next_offset, uncached_max=_UNCACHED_BATCHES_MAX,
                 )  # fmt: skip
             except StorageError as error:
                 node.storage.record_failure("read", error)
@@ -466,6 +466,8 @@ class FetchSessions:
             remaining_bytes -= len(batches)
             self.sent_bytes += len(batches)
             if throttles:
+                copy_s += node.steady_s() - now_s
+                is_catching_up |= self._is_rejoining(replica, session.broker_id, throttles)
                 pair = partition_id, session.broker_id
                 self.rates.setdefault(pair, Rate()).record(len(batches), node.loop.time())
             else:
@@ -473,7 +475,33 @@ class FetchSessions:
             for throttle in throttles:
                 throttle.consume(len(batches))
             responses.append(_data(partition_id, log, batches, marks))
+        if responses:
+            node.backpressure.record_response(
+                session.broker_id,
+                session.bytes_max - remaining_bytes,
+                is_catching_up=is_catching_up,
+            )
         return responses
+
+    def _throttles(self, replica: Replica, follower: int) -> tuple[Throttle, ...]:
+        """The throttles on a follower's replica; none if commits wait for that replica."""
+        node, log, leading = self._node, replica.stored.log, replica.leading
+        assert leading is not None
+        if follower in leading.in_sync or node.live_isr_count(replica) < leading.min_in_sync:
+            return ()
+        listed = node.replica_throttles.for_sending(log.settings, log.partition, follower)
+        return self.throttle, *listed
+
+    def _is_rejoining(self, replica: Replica, follower: int, throttles: Iterable[Throttle]) -> bool:
+        """Whether a copy restores a healthy broker's replica, so that it may slow the producers."""
+        broker = self._node.state.brokers.get(follower)
+        return (
+            broker is not None
+            and broker.is_isr_eligible
+            and not broker.slow_disk
+            and follower not in replica.record.adding
+            and all(each.bytes_per_s == UNLIMITED for each in throttles)
+        )
 
     def _watermarks(self, session: _Session) -> list[ReplicaData]:
         """The high watermarks that the follower does not know yet."""

@@ -3,11 +3,14 @@
 `FollowerFetchSession` decides what to append or truncate, and this module applies those decisions
 to the logs. After each disk sync, the follower reports its new durable offset to the leader, on the
 same connection.
+
+A large response is applied in time slices, so that keepalives and Raft messages are not delayed.
 """
 
 from __future__ import annotations
 
 import asyncio
+import math
 from typing import TYPE_CHECKING
 
 from streambus_broker.config.features import Feature
@@ -35,9 +38,11 @@ from streambus_protocol import (
     ReplicaFetchResponse,
     ReplicaProgressRequest,
 )
-from streambus_storage import StorageError
+from streambus_storage import StorageError, WriteStallError
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator
+
     from streambus_broker.controller.brokers import BrokerRecord
     from streambus_broker.partitions.follower import Action
     from streambus_broker.partitions.node import Node
@@ -60,6 +65,11 @@ long poll late, plus another long poll for the next response.
 _LINGER_S = 10.0
 """How long an idle connection is kept: leadership often returns soon."""
 _PIPELINED_MAX = 2  # a long poll, and the request that ends it
+_SLICE_S = 0.01
+"""Longer than the clients' share of a loop iteration, so that replication goes before new data."""
+_STEP_BATCHES = 100
+_STALL_RETRY_S = 0.001
+"""Shorter than the interval at which producers retry after a write stall."""
 
 
 class Fetcher:
@@ -76,6 +86,7 @@ class Fetcher:
         self._pending_progress: dict[int, ReplicaDurable] = {}
         self._throttled: set[int] = set()  # partitions whose next fetch may have to wait
         self._link: PeerConnection | None = None
+        self._stalled_s = math.inf  # since when storage has stalled all appends
         self._is_send_scheduled = False
         self._has_partitions = asyncio.Event()
         self._problem = ""
@@ -209,7 +220,7 @@ class Fetcher:
             if response.done():
                 del in_flight[0]
                 last_response_s = node.loop.time()
-                self._handle_response(response.result(), requested_s)
+                await self._handle_response(link, response.result(), requested_s)
             elif node.loop.time() >= due_s and link.last_contact_s == heard_s:
                 raise PeerError(f"broker {self.leader} does not respond")
 
@@ -264,17 +275,32 @@ class Fetcher:
             else:
                 self._throttled.remove(partition_id)
 
-    def _handle_response(self, response: ReplicaFetchResponse, requested_s: float) -> None:
+    async def _handle_response(
+        self, link: PeerConnection, response: ReplicaFetchResponse, requested_s: float
+    ) -> None:
         if response.error:
             raise PeerError(response.detail or "refused", response.error)
-        now_s = self._node.loop.time()
-        for action in self.session.handle_response(response.partitions, now_s, requested_s):
-            self._apply_action(action)
-        self._node.durability.advance()
+        node, followed = self._node, self.session.partitions
+        actions = self.session.handle_response(response.partitions, node.loop.time(), requested_s)
+        stop_s = node.steady_s() + _SLICE_S
+        for action, known in [(each, followed[each.partition_id]) for each in actions]:
+            steps = self._apply_action(action)
+            # During a pause, the partition may get another leader or leader epoch.
+            while followed.get(action.partition_id) is known:
+                pause_s = next(steps, None)
+                if pause_s or node.steady_s() >= stop_s:
+                    await asyncio.sleep(pause_s or 0)
+                    if link.closed.is_set():
+                        return
+                    stop_s = node.steady_s() + _SLICE_S
+                if pause_s is None:
+                    break
+        node.durability.advance()
 
     # --- the logs ------------------------------------------------------------------------------
 
-    def _apply_action(self, action: Action) -> None:
+    def _apply_action(self, action: Action) -> Iterator[float]:
+        """Apply an action in steps; yield the least time to wait before the next one."""
         node = self._node
         replica = node.replicas.get(action.partition_id)
         if replica is None or replica.fetches_from != self.leader:
@@ -291,7 +317,7 @@ class Fetcher:
             match action:
                 case Append(_, batches, high_watermark, leader_start, marks):
                     if batches or marks:
-                        self._append(replica, batches, marks)
+                        yield from self._append(replica, batches, marks)
                     if log.advance_high_watermark(min(high_watermark, log.next_offset)):
                         wake_fetches(node, log)
                     self._advance_log_start(replica, leader_start)
@@ -320,21 +346,35 @@ class Fetcher:
 
     def _append(
         self, replica: Replica, batches: bytes, marks: tuple[ReplicaCompaction, ...]
-    ) -> None:
+    ) -> Iterator[float]:
         self.fetched_bytes += len(batches)
         is_listed = replica.stored.log.settings.follower_throttled_replicas
         if is_listed and (throttle := self._throttle_of(replica)):
             throttle.available_bytes(self._node.loop.time())  # refills it up to now
             throttle.consume(len(batches))
             self._throttled.add(replica.partition_id)
-        try:
-            if batches:
-                self._node.disk.admit(replica.topic, len(batches), is_copy=True)
-                replica.stored.append_as_follower(batches)
-            if marks:  # before the sync is requested, so that it covers them
-                store_marks(replica.stored, marks)
-        finally:
-            self._update_position(replica)
+        node, stored, rest = self._node, replica.stored, memoryview(batches)
+        if batches:
+            node.disk.admit(replica.topic, len(batches), is_copy=True)
+        while True:
+            before, pause_s = stored.log.end_position, 0.0
+            try:
+                if rest:
+                    stored.append_as_follower(rest, _STEP_BATCHES)
+            except WriteStallError:
+                self._stalled_s, pause_s = min(self._stalled_s, node.loop.time()), _STALL_RETRY_S
+                if node.loop.time() - self._stalled_s > _TIMEOUT_S:
+                    raise
+            if appended_bytes := stored.log.end_position - before:
+                rest, self._stalled_s = rest[appended_bytes:], math.inf
+            if not rest:
+                break
+            if appended_bytes:
+                self._update_position(replica)
+            yield pause_s
+        if marks:  # before the sync is requested, so that it covers them
+            store_marks(stored, marks)
+        self._update_position(replica)
 
     def _advance_log_start(self, replica: Replica, log_start: int) -> None:
         """Adopt the leader's log start offset, and report to the leader once that is durable.

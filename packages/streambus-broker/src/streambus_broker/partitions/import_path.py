@@ -271,7 +271,7 @@ async def _append(
                 raise
             await asyncio.sleep(_STALL_RETRY_S)
         else:
-            after_append(node, replica)
+            after_append(node, replica, header.length)
             return
 
 

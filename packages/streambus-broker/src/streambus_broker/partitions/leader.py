@@ -218,6 +218,13 @@ class LeaderReplication:
         if progress is not None:
             progress.log_start = max(progress.log_start, log_start)
 
+    def in_sync_offset(self, follower: int) -> int:
+        """A follower's durable offset; `UNKNOWN` unless it is in sync and fetches in this epoch."""
+        progress = self.followers.get(follower)
+        if progress is None or self._has_ended or follower not in self.in_sync:
+            return UNKNOWN
+        return progress.durable
+
     def all_deleted_before(self, log_start: int) -> bool:
         """Whether every electable follower has deleted the records before ``log_start``."""
         return all(each is not None and each.log_start >= log_start for each in self._electable())

@@ -46,6 +46,7 @@ from streambus_broker.log.keys import (
 from streambus_broker.log.partition import PartitionLog
 from streambus_broker.log.producers import ProducerLimits, ProducerStates
 from streambus_broker.partitions.backlog import SLICE_PARTITIONS, Backlog
+from streambus_broker.partitions.backpressure import Backpressure
 from streambus_broker.partitions.consumer_sessions import SessionCache
 from streambus_broker.partitions.disk_guard import DiskGuard
 from streambus_broker.partitions.refused_batches import RefusedBatches
@@ -147,11 +148,13 @@ class Node:
             listener.
         closing: True from the beginning of the shutdown.
         leads_until_s: When this broker's lease ends, on the clock of `steady_s`.
+        lease_lapses: How often the lease was renewed only after it had expired.
         steady_s: The monotonic clock.
         session_clock: Times the sessions, locks and transactions of clients.
         time: The time of day for stamps, expiry and due times.
         clock_ms: The unchecked wall clock, for certificates, tokens and display.
         fetch_sessions: The fetch sessions of this broker's followers.
+        backpressure: Slows producers to the speed of those followers.
         fetchers: The tasks that replicate from other leaders.
         replica_throttles: The throttles for the replicas that topics list.
         changed_count: How many partition changes this process has applied from the metadata log.
@@ -230,6 +233,7 @@ class Node:
         self.closing = self.rewind_failed = False
         self.session_clock = SessionClock(self.loop, lambda: self.closing)
         self.leads_until_s = NEVER_S
+        self.lease_lapses = 0
         self.time = ClusterClock(self.clock_ms, self.steady_s, environment.unmocked_ms)
         self.changed_count = 0
         self.replica_throttles = ReplicaThrottles(state, config.node_id)
@@ -240,6 +244,7 @@ class Node:
         self._applied_topics: dict[str, TopicRecord] = {}
         self._ids_on_disk: set[int] | None = None  # the partitions with data at the start
         self._dropped_id_max = -1  # a dropped replica may have left records; new ids are higher
+        self.backpressure = Backpressure(self.loop, self.steady_s, lambda: self.closing)
         self.fetch_sessions = leader_side(self)
         self.fetchers = follower_side(self)
 
@@ -757,12 +762,13 @@ class Node:
 # --- committing ----------------------------------------------------------------------------------
 
 
-def after_append(node: Node, replica: Replica) -> None:
+def after_append(node: Node, replica: Replica, size_bytes: int) -> None:
     """Start to replicate and sync an append. Without followers, make it readable at once.
 
     Args:
         node: This broker.
         replica: The partition; this broker leads it.
+        size_bytes: The size of the appended batches.
     """
     leader_state, log = replica.leading, replica.stored.log
     assert leader_state is not None
@@ -770,6 +776,7 @@ def after_append(node: Node, replica: Replica) -> None:
     if leader_state.followers:
         node.schedule_sync(replica)
         node.fetch_sessions.on_append(log.partition_id)
+        node.backpressure.record_append(leader_state, size_bytes)
     else:
         log.high_watermark = log.next_offset
         node.server.due += node.waits.on_new_bytes(log.partition_id)

@@ -156,8 +156,12 @@ class ReplicaLog:
         self._after_append(header, base_offset, value)
         return base_offset, sequence
 
-    def append_as_follower(self, batches: bytes) -> int:
+    def append_as_follower(self, batches: bytes | memoryview, count_max: int = -1) -> int:
         """Append batches as a leader sent them; return the last write's sequence number, or -1.
+
+        Args:
+            batches: Whole batches.
+            count_max: Stop after this many; -1 for no limit.
 
         Raises:
             CorruptBatchError: A batch is corrupt, or begins before the log's end. The earlier
@@ -167,7 +171,8 @@ class ReplicaLog:
         if not self.has_producer_state:
             self.rebuild_producer_state()
         sequence, at, view = -1, 0, memoryview(batches)
-        while at < len(batches):
+        while at < len(batches) and count_max:
+            count_max -= 1
             header = check_batch(view, at)
             start, at = at, at + header.length
             sequence = self.append_replicated(header, view[start:at])

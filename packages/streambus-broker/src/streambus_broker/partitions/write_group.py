@@ -114,6 +114,8 @@ class WriteGroup:
         if log.settings.importing or not log.allows_fast_paths or not stored.has_current_epoch:
             return None
         if leader_state.followers:
+            if node.backpressure.must_wait(leader_state):
+                return None
             check_min_isr(node, replica, leader_state)
         target = self._partitions[topic, partition] = PartitionBatches(replica, leader_state)
         return target
@@ -140,5 +142,5 @@ class WriteGroup:
             target.offsets = entries.offsets
             target.replica.stored.record_appends(target.batches, entries)
             self.size_bytes += entries.size_bytes
-        for target, _ in prepared:
-            after_append(node, target.replica)
+        for target, entries in prepared:
+            after_append(node, target.replica, entries.size_bytes)

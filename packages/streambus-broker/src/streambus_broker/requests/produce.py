@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from functools import partial
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any
 
@@ -84,12 +85,14 @@ class _PendingProduce:
         deferred: The response, once it is deferred.
         refused: The refusals of the authorizer and of transaction coordinators, by batch index.
         stalled: The next batch has hit a write stall.
+        congested: The partition of the next batch, if that has to wait for followers.
         stall_deadline_s: When the request stops waiting for storage; None until its first stall.
             After a stall, the request is abandoned when its connection closes.
     """
 
     deferred: DeferredResponse | None = None
     refused: Mapping[int, PartitionAnswer] = MappingProxyType({})
+    congested: LeaderReplication | None = None
     stalled = False
     stall_deadline_s: float | None = None
 
@@ -198,6 +201,8 @@ class ProduceApi:
             if batch is None or not log.allows_fast_paths:
                 return serve(connection, version, correlation_id, body)
             leading = replica.leading
+            if node.backpressure.congested and node.backpressure.must_wait(leading):
+                return serve(connection, version, correlation_id, body)
             try:
                 offset, end, _, count, size_bytes = append(node, replica, batch, fast_path.acks)
             except (ProtocolError, StorageError, RefusedError):
@@ -277,14 +282,16 @@ class ProduceApi:
 
     # --- appending -----------------------------------------------------------------------------
 
-    def _append_all(self, pending: _PendingProduce) -> bool:
+    def _append_all(self, pending: _PendingProduce, *, has_waited: bool = False) -> bool:
         """Append a request's remaining batches; False if it must continue later.
 
-        Appending is deferred if storage has stalled writes to catch up on flushing, or if the
-        request is so large or costly that it must yield to other requests.
+        Appending is deferred if storage has stalled writes to catch up on flushing, if a follower
+        is too far behind, or if the request is so large or costly that it must yield to others.
+        A request that ``has_waited`` for followers goes before those that still wait.
         """
         node, results, request = self._node, pending.results, pending.request
-        validated = pending.call.validated_logs
+        validated, backpressure = pending.call.validated_logs, node.backpressure
+        must_wait = backpressure.is_blocked if has_waited else backpressure.must_wait
         turn_bytes, stop_s = 0, node.steady_s() + TIME_SLICE_S
         for topic, partition, batch in request.partitions[len(results) :]:
             if turn_bytes and (turn_bytes >= _YIELD_BYTES or node.steady_s() >= stop_s):
@@ -307,6 +314,9 @@ class ProduceApi:
                     check_not_internal(topic)
                 replica = node.replicas[log.partition_id]
                 leading = replica.leading
+                if backpressure.congested and must_wait(leading):
+                    pending.congested = leading
+                    return False
                 offset, end, time_ms, count, size_bytes = append(node, replica, batch, request.acks)
             except (ProtocolError, StorageError, RefusedError) as error:
                 if isinstance(error, WriteStallError) and self._waits_for_storage(pending):
@@ -359,22 +369,28 @@ class ProduceApi:
         return (code, detail, -1, -1, -1)
 
     def _resume_later(self, pending: _PendingProduce) -> None:
-        """Resume in the next loop iteration, or after a short delay during a write stall.
+        """Resume in the next loop iteration, or after a delay for the followers or a write stall.
 
         The delay slows down a producer that is faster than the disk, without returning an error.
         The producer's later requests are held until this request is appended.
         """
         loop = self._node.loop
-        if pending.stalled:
+        if (leading := pending.congested) is not None:
+            pending.congested = None
+            batch = pending.request.partitions[len(pending.results)].batch
+            size_bytes = max(len(batch), min(pending.call.size_bytes, _YIELD_BYTES))
+            resume = partial(self._resume, pending, has_waited=True)
+            self._node.backpressure.wait(leading, size_bytes, resume)
+        elif pending.stalled:
             pending.stalled = False
             loop.call_later(_STALL_RETRY_S, self._resume, pending)
         else:
             loop.call_soon(self._resume, pending)
 
-    def _resume(self, pending: _PendingProduce) -> None:
+    def _resume(self, pending: _PendingProduce, *, has_waited: bool = False) -> None:
         connection = pending.call.connection
         is_abandoned = pending.stall_deadline_s is not None and connection.transport.is_closing()
-        if not is_abandoned and not self._append_all(pending):
+        if not is_abandoned and not self._append_all(pending, has_waited=has_waited):
             self._resume_later(pending)
             return
         self._release(pending)

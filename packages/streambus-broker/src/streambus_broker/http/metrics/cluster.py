@@ -101,6 +101,16 @@ def cluster_metrics(broker: BrokerView) -> Iterator[Metric]:
         "Bytes of batches fetched from leaders.",
         value=node.fetchers.fetched_bytes,
     )
+    yield CounterMetricFamily(
+        "streambus_replication_waits",
+        "Times that a produce request waited because a follower was too far behind.",
+        value=node.backpressure.delayed,
+    )
+    yield CounterMetricFamily(
+        "streambus_lease_lapses",
+        "Times that this broker's lease was renewed only after it had expired.",
+        value=node.lease_lapses,
+    )
     yield from _follower_fetch_metrics(broker)
     yield from _scrub_metrics(broker)
     yield CounterMetricFamily(

@@ -1,0 +1,160 @@
+"""Delays produce requests while a healthy follower is too far behind: see `replication_window`.
+
+Waiting requests are served by fair queueing, so a small request overtakes large ones
+but cannot starve them. Their connections are not read meanwhile, which leaves the backlog with the
+producers. The broker's own records, such as group offsets and transaction markers, never wait.
+"""
+
+from __future__ import annotations
+
+from bisect import insort
+from collections import Counter
+from typing import TYPE_CHECKING
+
+from streambus_broker.network.calls import TIME_SLICE_S
+from streambus_broker.partitions.replication_window import CatchUpCredit, ReplicationWindow
+from streambus_protocol import NamedTuple
+
+if TYPE_CHECKING:
+    import asyncio
+    from collections.abc import Callable
+
+    from streambus_broker.partitions.leader import LeaderReplication
+
+_CHECK_S = 0.05
+"""How often waiting requests are checked if no follower reports progress."""
+
+
+class _Waiter(NamedTuple):
+    finish_bytes: float
+    number: int
+    size_bytes: int
+    leading: LeaderReplication
+    followers: list[int]
+    resume: Callable[[], None]
+
+
+class Backpressure:
+    """The limits that this broker's followers put on its producers.
+
+    Args:
+        loop: The event loop.
+        steady_s: A clock that advances even while the event loop is blocked.
+        is_closing: Whether the broker is shutting down, which ends all waits.
+
+    Attributes:
+        congested: The followers that may be too far behind. While it is empty, no request waits.
+        delayed: How often a request has waited.
+    """
+
+    def __init__(
+        self,
+        loop: asyncio.AbstractEventLoop,
+        steady_s: Callable[[], float],
+        is_closing: Callable[[], bool],
+    ) -> None:
+        self.congested: set[int] = set()
+        self.delayed = 0
+        self._loop = loop
+        self._steady_s = steady_s
+        self._is_closing = is_closing
+        self._windows: dict[int, ReplicationWindow] = {}
+        self._credits: dict[int, CatchUpCredit] = {}
+        self._waiters: list[_Waiter] = []
+        self._waiter_counts: Counter[int] = Counter()  # by follower
+        self._served_bytes = 0.0  # per waiting request: the virtual time of the fair queue
+        self._timer: asyncio.Handle | None = None
+        self._is_due = False
+
+    def record_append(self, leading: LeaderReplication, size_bytes: int) -> None:
+        """Charge an append to the partition's followers."""
+        now_s = self._loop.time()
+        for follower in leading.followers:
+            if (window := self._windows.get(follower)) is None:
+                window = self._windows[follower] = ReplicationWindow(follower, leading.lag_s_max)
+            if follower in leading.in_sync:
+                window.record_append(leading, size_bytes, now_s)
+            if credit := self._credits.get(follower):
+                credit.record_append(size_bytes, now_s)
+            if window.is_full(now_s) or (credit and credit.is_spent(now_s)):
+                self.congested.add(follower)
+        if self.congested and self._timer is None:
+            self._timer = self._loop.call_later(_CHECK_S, self._serve_waiters)
+
+    def record_progress(self, follower: int) -> None:
+        """Note that a follower has reported its offsets."""
+        if window := self._windows.get(follower):
+            window.update(self._loop.time())
+        if follower in self.congested:
+            self._serve_soon()
+
+    def record_response(self, follower: int, size_bytes: int, *, is_catching_up: bool) -> None:
+        """Note the records that a follower was sent."""
+        now_s = self._loop.time()
+        if is_catching_up:
+            credit = self._credits.setdefault(follower, CatchUpCredit(now_s))
+            credit.record_copy(size_bytes, now_s)
+        elif follower in self._credits:
+            self._credits[follower].add(size_bytes)
+            if self._credits[follower].has_ended(now_s):
+                del self._credits[follower]
+
+    def must_wait(self, leading: LeaderReplication | None) -> bool:
+        """Whether a new append to a partition has to wait, or would overtake waiting ones."""
+        return leading is not None and not self.congested.isdisjoint(leading.followers)
+
+    def is_blocked(self, leading: LeaderReplication | None) -> bool:
+        """Whether a follower of a partition is too far behind for another append."""
+        if leading is None or self._is_closing():
+            return False
+        return any(map(self._is_behind, leading.followers))
+
+    def wait(self, leading: LeaderReplication, size_bytes: int, resume: Callable[[], None]) -> None:
+        """Queue a request. ``resume`` may append until `is_blocked` is true."""
+        self.delayed += 1
+        followers = sorted(self.congested.intersection(leading.followers))
+        self._waiter_counts.update(followers)
+        finish_bytes = self._served_bytes + size_bytes
+        waiter = _Waiter(finish_bytes, self.delayed, size_bytes, leading, followers, resume)
+        insort(self._waiters, waiter)
+        if not self.is_blocked(leading):
+            self._serve_soon()
+
+    def _is_behind(self, follower: int) -> bool:
+        if follower not in self.congested:
+            return False
+        now_s, credit = self._loop.time(), self._credits.get(follower)
+        return self._windows[follower].is_full(now_s) or bool(credit and credit.is_spent(now_s))
+
+    def _serve_soon(self) -> None:
+        if not self._is_due:
+            if self._timer is not None:
+                self._timer.cancel()
+            self._is_due, self._timer = True, self._loop.call_soon(self._serve_waiters)
+
+    def _serve_waiters(self) -> None:
+        self._is_due, self._timer = False, None
+        stop_s = self._steady_s() + TIME_SLICE_S
+        for follower in self.congested:
+            self._windows[follower].update(self._loop.time())
+        try:
+            while waiter := next(
+                (w for w in self._waiters if not self.is_blocked(w.leading)), None
+            ):
+                self._served_bytes += waiter.size_bytes / len(self._waiters)
+                self._waiters.remove(waiter)
+                self._waiter_counts.subtract(waiter.followers)
+                self._refresh()
+                waiter.resume()
+                if self._steady_s() >= stop_s:
+                    self._serve_soon()
+                    break
+        finally:
+            self._refresh()
+            if (self.congested or self._waiters) and self._timer is None:
+                self._timer = self._loop.call_later(_CHECK_S, self._serve_waiters)
+
+    def _refresh(self) -> None:
+        self.congested = {
+            each for each in self.congested if self._waiter_counts[each] or self._is_behind(each)
+        }

@@ -1,0 +1,140 @@
+"""Producers that are faster than a follower are slowed down, unless that follower has failed."""
+
+import asyncio
+from contextlib import asynccontextmanager
+
+import pytest
+
+from streambus_broker.testing import SimulatedCluster
+from streambus_client import AsyncAdmin, AsyncProducer
+
+MB = 1_000_000
+LAG_S = 2.0
+VALUE = bytes(200_000)
+
+
+class Flood:
+    """A topic of one partition, and producers with acks=1 that offer 16 MB/s."""
+
+    def __init__(self):
+        self.cluster = SimulatedCluster(1, replica_lag_ms_max=int(LAG_S * 1000))
+        self.network = self.cluster.simulation.network
+
+    async def create(self):
+        async with AsyncAdmin(self.cluster.address, random=self.cluster.random) as admin:
+            await admin.create_topic("t", partitions=1, replication_factor=3)
+        await asyncio.sleep(0.5)
+        machines = self.cluster.machines.values()
+        self.leader = next(e for e in machines if e.broker.node.replica("t", 0).leading)
+        self.follower = next(
+            e for e in machines if e is not self.leader and not e.broker.quorum.is_controller
+        )
+        self.node = self.leader.broker.node
+        self.replica = self.node.replica("t", 0)
+
+    def limit(self, bytes_per_s):
+        self.network.limit_bandwidth([(self.leader.name, self.follower.name)], bytes_per_s)
+
+    def producer(self):
+        return AsyncProducer(self.cluster.address, acks=1, random=self.cluster.random)
+
+    @asynccontextmanager
+    async def running(self, producers=4):
+        async def produce():
+            async with self.producer() as producer:
+                while is_running:
+                    await producer.send("t", VALUE)
+                    await asyncio.sleep(producers * len(VALUE) / (16 * MB))
+
+        is_running = True
+        tasks = [asyncio.create_task(produce()) for _ in range(producers)]
+        yield
+        is_running = False
+        await asyncio.gather(*tasks)
+
+    async def rate(self, duration_s):
+        before = self.replica.stored.log.end_position
+        await asyncio.sleep(duration_s)
+        return (self.replica.stored.log.end_position - before) / duration_s
+
+    async def until_in_sync(self, count, within_s):
+        async with asyncio.timeout(within_s):
+            while True:
+                if len(self.replica.record.in_sync) == count:
+                    return
+                await asyncio.sleep(0.02)
+
+
+def simulate(script):
+    flood = Flood()
+
+    async def program():
+        await flood.create()
+        await script(flood)
+
+    flood.cluster.run(program)
+
+
+def test_slow_follower_sets_the_rate_and_stays_in_sync():
+    async def script(flood):
+        flood.limit(4 * MB)
+        before = flood.replica.record
+        async with flood.running():
+            assert 3.5 * MB < await flood.rate(2 * LAG_S) < 4.6 * MB
+        assert flood.replica.record == before
+        await asyncio.sleep(1.0)
+        assert not flood.node.backpressure.congested
+
+    simulate(script)
+
+
+def test_small_request_overtakes_the_waiting_ones():
+    async def script(flood):
+        flood.limit(4 * MB)
+        async with flood.running(producers=40), flood.producer() as quiet:
+            await asyncio.sleep(0.5)
+            for _ in range(3):
+                async with asyncio.timeout(0.8):  # all waiting requests would take two seconds
+                    await quiet.send("t", b"quiet")
+
+    simulate(script)
+
+
+def test_distant_follower_does_not_limit_the_rate():
+    async def script(flood):
+        flood.network.set_distance(flood.leader.name, flood.follower.name, 0.08)
+        async with flood.running():
+            await asyncio.sleep(1.0)
+            assert await flood.rate(1.0) > 14 * MB
+
+    simulate(script)
+
+
+@pytest.mark.parametrize("fault", ["killed", "hung disk", "crawling link"])
+def test_failed_follower_neither_stops_producers_nor_stays_longer(fault):
+    async def script(flood):
+        async with flood.running():
+            await asyncio.sleep(0.1)
+            if fault == "killed":
+                flood.cluster.kill(flood.follower.node_id)
+            elif fault == "hung disk":
+                flood.follower.sync_delay_s = 60.0
+            else:
+                flood.limit(50_000)
+            await asyncio.sleep(0.3 if fault == "killed" else 0.8)
+            assert await flood.rate(0.2) > 10 * MB
+        await flood.until_in_sync(2, 0.1 if fault == "killed" else LAG_S - 0.7)
+
+    simulate(script)
+
+
+def test_restarted_follower_catches_up_although_producers_are_faster():
+    async def script(flood):
+        flood.limit(8 * MB)
+        async with flood.running():
+            flood.cluster.kill(flood.follower.node_id)
+            await flood.until_in_sync(2, 1.0)
+            flood.cluster.start(flood.follower.node_id)
+            await flood.until_in_sync(3, 15.0)
+
+    simulate(script)
