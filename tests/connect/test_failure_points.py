@@ -122,6 +122,6 @@ def test_http(pipeline, workers):
             read=lambda: [json.loads(each)["id"] for each in endpoint.accepted()],
             **LIMITS,
         )
-    assert points >= {"before commit offsets", *around("store coverage", "handle")}
+    assert points >= {"before commit start", *around("store coverage", "handle", "commit offsets")}
     ids = {each.headers["webhook-id"] for each in endpoint.requests}
     assert len(ids) == len(set(endpoint.accepted())) < len(endpoint.requests)

@@ -109,6 +109,17 @@ def test_only_three_statuses_mark_a_record_invalid(sink, endpoint):
     assert [each.path for each in endpoint.requests] == ["/hook"] * len(statuses)
 
 
+def test_statuses_are_configurable(sink, endpoint):
+    plugin = sink(delivered_statuses=[409], invalid_statuses=[500], secret=NEW)
+    statuses = iter([409, 500, 400])
+    endpoint.respond = lambda _: next(statuses)
+    plugin.handle(RECORD)
+    for kind in (InvalidRecordError, OutageError):
+        with pytest.raises(kind):
+            plugin.handle(RECORD)
+    assert ["status 500" in each.problem for each in plugin.check([])] == [True]
+
+
 def test_retry_after_is_seconds_or_a_date(sink, endpoint):
     def wait_s(header):
         endpoint.respond = lambda _: (429, {"Retry-After": header}, b"")
@@ -206,7 +217,8 @@ def test_invalid_settings_are_named_but_not_quoted(sink, endpoint):
         ("url", "hunter2"), ("url", f"{endpoint.url}/hunter2\n"), ("url", "http://:hunter2"),
         ("secret", "hunter2"), ("secret", ""), ("secret", [NEW, "é hunter2"]),
         ("headers", {"a": "hunter2\r\nb: c"}), ("headers", {"Token: hunter2": ""}),
-        ("headers", {"Content-Length": "1"}), ("ca_file", "ca.crt"),
+        ("headers", {"Content-Length": "1"}), ("ca_file", "ca.crt"), ("attempts", 0),
+        ("invalid_statuses", [503]), ("invalid_statuses", [200]), ("delivered_statuses", [429]),
     ]:  # fmt: skip
         with pytest.raises(ConfigError, match=f"sinks.out.{key}") as caught:
             sink(**{key: value})

@@ -7,6 +7,7 @@ import time
 import pytest
 
 from streambus_client import TopicPartition
+from streambus_connect._runtime.progress import group_offsets
 from tests.connect.commands import paste
 from tests.connect.endpoint import Endpoint
 from tests.support.waiting import wait_until
@@ -110,6 +111,42 @@ def test_failing_record_blocks_only_its_key(pipeline, endpoint, start):
     running.wait_for_records(18)
     assert "offset 0 of t[0]" in running.wait_for("retrying").error
     assert set(numbers(20)) - set(endpoint.accepted()) == {b"0", b"10"}
+
+
+@pytest.mark.parametrize("workers", [1, 3])
+def test_refused_record_is_named_until_attempts_skip_it(pipeline, endpoint, start, workers):
+    endpoint.respond = lambda request: 409 if request.body == b"2" else 200
+    pipeline.produce("t", numbers(12), numbers(3) * 4)
+    running = start(workers=workers, dead_letters="dead")
+    [state] = running.wait(lambda: running.status.tables)
+    assert (state.reason, running.status.is_healthy) == ("record_refused", False)
+    assert "offset 2 of t[0]" in state.problem
+    running.stop()
+    before = len(endpoint.requests)
+    running = start(workers=workers, dead_letters="dead", attempts=2)
+    running.wait(lambda: len(set(endpoint.accepted())) == 11)
+    sent = [int(each.body) for each in endpoint.requests[before:]]
+    assert [each for each in sent if each % 3 == 2] == [2, 2, 5, 8, 11]
+    assert (pipeline.values("dead", 1), len(endpoint.accepted())) == ([b"2"], 11)
+
+
+@pytest.mark.parametrize(("responses", "lost"), [([503, None, 401], 0), ([500] * 12, 10)])
+def test_attempts_do_not_drain_a_backlog_in_an_outage(pipeline, endpoint, start, responses, lost):
+    responses = iter(responses)
+    endpoint.respond = lambda _: next(responses, 200)
+    pipeline.produce("t", numbers(20))
+    start(dead_letters="dead", attempts=1).wait(lambda: b"19" in endpoint.accepted())
+    assert endpoint.accepted() == numbers(20)[lost:]
+    assert sorted(pipeline.values("dead", lost)) == numbers(lost)
+
+
+def test_running_sink_commits_up_to_its_refused_record(pipeline, endpoint, start):
+    endpoint.respond = lambda request: 500 if request.body == b"2" else 200
+    pipeline.produce("t", numbers(5))
+    running = start()
+    running.wait(lambda: group_offsets(running.task) == {("t", 0): 2})
+    running.stop()
+    assert group_offsets(running.task) == {("t", 0): 2}
 
 
 def test_invalid_record_stops_or_is_a_dead_letter_without_secrets(

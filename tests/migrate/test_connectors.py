@@ -391,3 +391,10 @@ def test_unsafe_positions_are_refused(convert, worker, part, change, message):
 def test_wrong_usage(convert, arguments):
     result = convert(TAIL, arguments)
     assert (result.code, result.names) == (2, [])
+
+
+def test_webhook_retries_become_attempts_only_with_dead_letters(convert):
+    config = HTTP | {"max.retries": "4"}
+    assert convert(config | {"errors.tolerance": "all"}).settings.attempts == 5
+    result = convert(config)
+    assert (result.settings.attempts, result.fates["max.retries"]) == (None, "not supported")

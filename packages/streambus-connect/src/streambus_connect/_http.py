@@ -23,6 +23,7 @@ from urllib3.exceptions import HTTPError
 
 from streambus_client import RetryAfter, decode_payloads
 from streambus_connect._plugin import Context, Finding, RecordSink
+from streambus_connect._refusal import RefusalError
 from streambus_connect._rows.reader import RowReader
 from streambus_connect.errors import ConfigError, InvalidRecordError, OutageError
 
@@ -32,7 +33,9 @@ if TYPE_CHECKING:
 
     from streambus_client import Record, RecordColumns
 
-_INVALID_STATUSES = (400, 413, 422)
+_Status = Annotated[int, Meta(ge=400, le=599)]
+_OUTAGE_STATUSES = (401, 405, 407, 408, 429, 502, 503, 504)
+"""They describe the server or the sink's settings, and not a record."""
 _RESPONSE_BYTES_MAX = 64 * 1024
 _QUOTED_BYTES_MAX = 500
 """A longer response is not quoted in errors, because a cut could leave part of a secret."""
@@ -55,6 +58,9 @@ class HttpSettings:
     tombstones: Literal["skip", "send"] = "skip"
     timeout_ms: Annotated[int, Meta(ge=1, le=180_000)] = 30_000
     ca_file: str | None = None
+    delivered_statuses: tuple[_Status, ...] = ()
+    invalid_statuses: tuple[_Status, ...] = (400, 413, 422)
+    attempts: Annotated[int, Meta(ge=1)] | None = None
 
     def __post_init__(self) -> None:
         url = urllib3.util.Url()
@@ -69,6 +75,9 @@ class HttpSettings:
                 raise ConfigError("headers", "has a name that is invalid, or set by the sink")
             if not (value.isascii() and value.isprintable()):
                 raise ConfigError(f"headers.{name}", "must be one line of ASCII")
+        for key in ("delivered_statuses", "invalid_statuses"):
+            if found := [each for each in getattr(self, key) if each in _OUTAGE_STATUSES]:
+                raise ConfigError(key, f"has {found[0]}, which indicates an outage; remove it")
         self.signing_keys()
 
     def signing_keys(self) -> list[bytes]:
@@ -214,25 +223,31 @@ class HttpSink(RecordSink):
             cause = error.__cause__ or error
             raise OutageError(f"no response from {self._url.netloc}: {cause}") from None
         body = _short_body(response).strip().replace(self._login, "***")
-        if 200 <= response.status < 300:
+        if 200 <= response.status < 300 or response.status in settings.delivered_statuses:
             return
         problem = f"{self._url.netloc} responded with status {response.status}"
         if 300 <= response.status < 400:
             problem += "; redirects are not followed, so set url to the new address"
         elif body:
             problem += f": {body!r}"
-        if response.status in _INVALID_STATUSES:
+        if response.status in settings.invalid_statuses:
             raise InvalidRecordError(problem)
         problem += f" (offset {record.offset} of {record.topic}[{record.partition}])"
         with suppress(HTTPError, ValueError, OverflowError):  # a malformed header
             if wait_s := urllib3.Retry().get_retry_after(response):
                 raise RetryAfter(min(wait_s, _RETRY_AFTER_S_MAX)) from OutageError(problem)
-        raise OutageError(problem)
+        if response.status < 400 or response.status in _OUTAGE_STATUSES:
+            raise OutageError(problem)
+        raise RefusalError(problem, settings.attempts)
 
     def check(self, samples: list[RecordColumns]) -> Iterator[Finding]:  # noqa: ARG002 - not sent
         """Connect and verify the certificate. A request could have an effect, so none is sent."""
         if not self._keys:
             yield Finding("requests are not signed", f"set secret; {_NEW_SECRET}", is_error=False)
+        for status in (*self.settings.delivered_statuses, *self.settings.invalid_statuses):
+            if status >= 500:
+                problem = f"an outage with status {status} would skip all records"
+                yield Finding(problem, "remove that status, and set attempts", is_error=False)
         pool = self._pool
         try:
             with closing(pool.ConnectionCls(pool.host, pool.port, **self._options)) as connection:

@@ -12,24 +12,21 @@ import signal
 import subprocess
 import sys
 import time
-from contextlib import contextmanager, nullcontext, suppress
+from contextlib import nullcontext, suppress
 from pathlib import Path
 from random import Random
 from typing import TYPE_CHECKING, Self
 
-from streambus_client import Security
-from streambus_connect._config.connector import load_connector
-from streambus_connect._config.file import read_sections
 from streambus_connect._plugin import Limits, Sink
 from streambus_connect._runtime.checkpoints import stored_position
-from streambus_connect._runtime.cluster import Cluster, ensure_topic
-from streambus_connect._runtime.task import Task
+from streambus_connect._runtime.cluster import ensure_topic
 from streambus_connect._testing.disk import Disk
+from streambus_connect._testing.process import open_task
 from streambus_connect._testing.trial import Trial
 from streambus_connect._testing.writes import Writes
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator
+    from collections.abc import Callable, Iterable
 
     from streambus_client import Record
 
@@ -74,7 +71,9 @@ class ConnectProcess:
         self.kill()
 
 
-def _kill(trial: Trial, file: str | Path, brokers: str, kills: int, seed: int) -> None:
+def _kill(
+    trial: Trial, file: str | Path, brokers: str, kills: int, seed: int, *, timeout_s: float
+) -> None:
     """Kill processes while items flow, and then let a last one finish."""
     random = Random(seed)  # noqa: S311 - timing, not secrets
     for kills_left in range(kills, -1, -1) if kills else ():
@@ -89,16 +88,18 @@ def _kill(trial: Trial, file: str | Path, brokers: str, kills: int, seed: int) -
             for _ in range(random.randint(3, 15)):
                 trial.feed()
                 time.sleep(random.uniform(0, _STEP_S))
+        if kills_left == kills:
+            trial.feed()
+            _kill_during_recovery(file, brokers, timeout_s)
     trial.has_all(may_wait=False)
 
 
-@contextmanager
-def _task(file: str | Path, brokers: str) -> Iterator[Task]:
-    sections = read_sections(file)
-    assert len(sections) == 1, "the file must have exactly one connector"
-    cluster = Cluster(brokers, Security.chosen())
-    with cluster.admin() as admin:
-        yield Task(load_connector(sections[0]), cluster, admin)
+def _kill_during_recovery(file: str | Path, brokers: str, timeout_s: float) -> None:
+    command = [sys.executable, "-P", "-m", open_task.__module__, str(file), brokers]
+    code = None
+    with suppress(subprocess.TimeoutExpired):
+        code = subprocess.call(command, timeout=timeout_s)  # noqa: S603 - the test's own arguments
+    assert code == -signal.SIGKILL, "the connector has not recovered from a kill; see its log"
 
 
 def crash_test_source(
@@ -123,7 +124,8 @@ def crash_test_source(
         topic: The topic that the source writes to.
         write: Adds one item for each number to the external system.
         number_of: Returns the number of a record's item.
-        kills: How often to kill a real process. With 0, the test starts none.
+        kills: How often to kill a real process at a random time. The successor of the first is
+            also killed, during its recovery. With 0, the test starts no process.
         seed: Selects the times of the kills.
         timeout_s: How long to wait for missing items, in seconds.
 
@@ -137,7 +139,7 @@ def crash_test_source(
             numbers.extend(map(number_of, batch.records()))
         return numbers
 
-    with _task(file, brokers) as task, task.cluster.consumer(topic) as consumer:
+    with open_task(file, brokers) as task, task.cluster.consumer(topic) as consumer:
         ensure_topic(task.admin, topic)
         trial = Trial(task, write, read, timeout_s)
         trial.crash_at_each_point()
@@ -147,7 +149,7 @@ def crash_test_source(
             source.open(stored_position(task))
             source.read(Limits())
         trial.abort_a_commit()
-        _kill(trial, file, brokers, kills, seed)
+        _kill(trial, file, brokers, kills, seed, timeout_s=timeout_s)
     return trial.failed_points
 
 
@@ -173,7 +175,8 @@ def crash_test_sink(
         brokers: The cluster's address.
         read: Returns the number of each item in the destination, including duplicates.
         value_of: Returns the record's value for a number. Its key is ``{"id": NUMBER}``.
-        kills: How often to kill a real process. With 0, the test starts none.
+        kills: How often to kill a real process at a random time. The successor of the first is
+            also killed, during its recovery. With 0, the test starts no process.
         seed: Selects the times of the kills.
         timeout_s: How long to wait for missing items, in seconds.
         folder: A folder that holds only the sink's files. Each crash is then a power loss, which
@@ -187,7 +190,7 @@ def crash_test_sink(
         keys = [b'{"id": %d}' % each for each in numbers]
         producer.submit_many(topic, list(map(value_of, numbers)), keys).result()
 
-    with _task(file, brokers) as task, task.cluster.producer() as producer:
+    with open_task(file, brokers) as task, task.cluster.producer() as producer:
         topic = ensure_topic(task.admin, task.context.topics[0], partitions=3).name
         exactly_once = issubclass(task.connector.plugin, Sink)
         trial = Trial(task, write, read, timeout_s, exactly_once=exactly_once)
@@ -202,5 +205,5 @@ def crash_test_sink(
                 trial.lose_offset_commits()
             if disk:
                 trial.lose_power(disk)
-        _kill(trial, file, brokers, kills, seed)
+        _kill(trial, file, brokers, kills, seed, timeout_s=timeout_s)
     return trial.failed_points

@@ -1,7 +1,8 @@
 """One attempt of an at-least-once sink, whose position is its group's offsets.
 
 A failure pauses all workers, and then one record at a time probes the destination. With a backoff
-for each record alone, the rate of requests would grow with the backlog.
+for each record alone, the rate of requests would grow with the backlog. Only a record that
+is refused again, although others were delivered meanwhile, pauses no other record.
 """
 
 from __future__ import annotations
@@ -9,11 +10,14 @@ from __future__ import annotations
 import math
 import threading
 import time
+from contextlib import ExitStack, nullcontext, suppress
+from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from streambus_client import GiveUp, Postpone, Retry, RetryAfter
+from streambus_client import ClientError, GiveUp, Postpone, Retry, RetryAfter
 from streambus_connect._failure_points import failure_points
-from streambus_connect._plugin import Position
+from streambus_connect._plugin import Position, TableState
+from streambus_connect._refusal import RefusalError
 from streambus_connect._runtime.checkpoints import checkpoint_topic
 from streambus_connect._runtime.cluster import available_offsets, ensure_topic, retained_offsets
 from streambus_connect._runtime.destination import (
@@ -32,6 +36,11 @@ if TYPE_CHECKING:
     from streambus_connect._runtime.task import Task
 
 _POLL_S = 0.2
+_COMMIT_INTERVAL_S, _COMMIT_TIMEOUT_S = 1, 2
+_REPORTED_REFUSALS = 3
+"""After so many refusals of one record, the status names it."""
+_GIVEN_UP_MAX = 10
+"""After so many dead letters of a topic in a row, further refusals count as an outage."""
 _REPORT_INTERVAL_S = 30
 """How often an outage's error is updated. Its text may differ for each record."""
 _BACKOFF = Retry(wait_ms=100, wait_ms_max=10_000)
@@ -54,6 +63,23 @@ def begun_partitions(task: Task, partitions: list[TopicPartition]) -> set[TopicP
     return {where for where in partitions if _key(where) in keys}
 
 
+@dataclass(slots=True)
+class _Failures:
+    """The failures of a record that awaits a retry.
+
+    Attributes:
+        delivered: How many records the task had delivered at the first failure.
+        count: The failed attempts.
+        refusals: The attempts that ended with a `RefusalError`.
+        refusal: The last attempt's error, if it was a refusal.
+    """
+
+    delivered: int
+    count: int = 0
+    refusals: int = 0
+    refusal: RefusalError | None = None
+
+
 class _SharedBackoff:
     """Decides when a call may begin. Calls that began before the last failure prove nothing."""
 
@@ -71,6 +97,9 @@ class _SharedBackoff:
         if began_at > self._failed_at:
             self._failures = 0
 
+    def on_inconclusive(self) -> None:
+        self._calls -= 1
+
     def on_failure(self, began_at: float, now: float, wait_s_min: float) -> None:
         self._calls -= 1
         self._failures += began_at > self._failed_at
@@ -83,40 +112,77 @@ class _Attempt:
         self._task, self._options, self._sink = task, options, sink
         self._lock = threading.Condition()  # guards the attributes below, and the task's status
         self._backoff = _SharedBackoff()
-        self._failures: dict[tuple[str, int, int], int] = {}  # of the records that await a retry
+        self._failures: dict[tuple[str, int, int], _Failures] = {}
+        self._has_handled = False  # since the last commit
         self._reported_at = -math.inf
         self._fatal: Exception | None = None
         self._consumer = task.cluster.consumer(
             *options.topics,
             group=task.connector.group,
             wait_for_topics=True,
+            commit="manual",
             on_assigned=self._on_assigned,
+            on_revoked=lambda _: self._commit(),
         )
 
     def run(self) -> None:
-        task, options, consumer = self._task, self._options, self._consumer
-        dead_letters = task.status.dead_letters
-        with (
-            consumer,
-            consumer.running(
+        options = self._options
+        with self._consumer, ExitStack() as stack:
+            stack.callback(self._commit)  # after the workers have stopped
+            with self._consumer.running(
                 self._handle,
                 workers=options.workers,
                 order="key" if options.workers > 1 else "partition",
                 dead_letters=options.dead_letters,
-            ),
-        ):
-            while not task.stopping.wait(_POLL_S):
-                health = consumer.health()
-                task.status.dead_letters = dead_letters + health.dead_letters
-                if self._fatal:
-                    raise self._fatal
-                if health.state == "failed":
-                    break
-                if health.state != "stalled":  # waiting for a Retry-After is no stall
-                    task.active_at = time.monotonic()
-                with self._lock:
-                    if not {each[:2] for each in self._failures}.intersection(health.partitions):
-                        task.on_idle(health)
+            ):
+                self._watch()
+
+    def _watch(self) -> None:
+        """Commit offsets and update the status, while the workers run."""
+        task = self._task
+        dead_letters, commit_at = task.status.dead_letters, 0.0
+        while True:
+            if time.monotonic() >= commit_at:
+                self._commit()
+                commit_at = time.monotonic() + _COMMIT_INTERVAL_S
+            if task.stopping.wait(_POLL_S):
+                return
+            health = self._consumer.health()
+            task.status.dead_letters = dead_letters + health.dead_letters
+            if self._fatal:
+                raise self._fatal
+            if health.state == "failed":
+                return
+            if health.state != "stalled":  # waiting for a Retry-After is no stall
+                task.active_at = time.monotonic()
+            with self._lock:
+                owned = set(health.partitions)
+                waiting = {at: each for at, each in self._failures.items() if at[:2] in owned}
+                refusals = {  # the oldest of each topic
+                    at[0]: each.refusal
+                    for at, each in reversed(waiting.items())
+                    if each.refusal and each.refusals >= _REPORTED_REFUSALS
+                }
+                task.paused_topics = {x: self._refused_state(x, refusals[x]) for x in refusals}
+                if not waiting:
+                    task.on_idle(health)
+
+    def _refused_state(self, topic: str, refusal: RefusalError) -> TableState:
+        problem = f"a record is refused repeatedly, and later ones may wait for it: {refusal}"
+        if refusal.attempts is None:
+            remedy = "fix the receiver, or set dead_letters and attempts"
+        elif self._task.refusals[topic] >= _GIVEN_UP_MAX:
+            remedy = "fix the receiver, or add the status to invalid_statuses"
+        else:
+            remedy = f"fix the receiver, or wait for attempt {refusal.attempts}"
+        return TableState(topic, "paused", "record_refused", problem, remedy)
+
+    def _commit(self) -> None:
+        """Commit the handled records. The consumer repeats a failed commit, and reports why."""
+        points = failure_points("commit offsets") if self._has_handled else nullcontext()
+        with points, suppress(ClientError):
+            self._has_handled = False
+            self._consumer.commit(_COMMIT_TIMEOUT_S)
 
     def _on_assigned(self, partitions: list[TopicPartition]) -> None:
         """Detect gaps. Offsets vanish with their topic, so a topic lists the partitions begun."""
@@ -148,7 +214,7 @@ class _Attempt:
                     consumer.seek(*where, initial[where].offset)
                 elif (available := retained[where]) is not None:
                     consumer.seek(*where, available.start)
-            with failure_points("commit offsets"):
+            with failure_points("commit start"):
                 consumer.commit()
             offsets = consumer.committed()
         if added := [key for where, key in keys.items() if where in offsets and where not in begun]:
@@ -162,8 +228,7 @@ class _Attempt:
             return
         task, began_at = self._task, self._begin()
         try:
-            with failure_points("handle"):
-                self._sink.handle(record)
+            self._deliver(record)
         except InvalidRecordError as error:
             if (topic := self._options.dead_letters) is None:
                 self._fatal = RefusedRecordError(*record[:3], str(error))
@@ -177,6 +242,19 @@ class _Attempt:
         except Exception as error:  # noqa: BLE001 - a plugin can raise anything
             raise Postpone(self._on_failure(record, began_at, error)) from None
         self._finish(record, began_at, delivered=1)
+
+    def _deliver(self, record: Record) -> None:
+        """Call the sink. A record that has used up its attempts is invalid."""
+        try:
+            with failure_points("handle"):
+                self._sink.handle(record)
+        except RefusalError as error:
+            with self._lock:
+                count = self._failures.get(record[:3], _Failures(0)).refusals + 1
+                is_outage = self._task.refusals[record.topic] >= _GIVEN_UP_MAX
+            if is_outage or count < (error.attempts or math.inf):
+                raise
+            raise InvalidRecordError(f"{error}, at attempt {count}") from None
 
     def _begin(self) -> float:
         """Wait only briefly, because a record in progress delays rebalances and the shutdown."""
@@ -192,6 +270,7 @@ class _Attempt:
     def _finish(self, record: Record, began_at: float, delivered: int) -> None:
         with self._lock:
             self._backoff.on_success(began_at)
+            self._has_handled = True
             self._failures.pop(record[:3], None)
             self._task.status.records += delivered
             refusals = self._task.refusals
@@ -205,10 +284,16 @@ class _Attempt:
             wait_s, error = error.seconds, error.__cause__ or error
         with self._lock:
             task.attempt_at = now = time.monotonic()  # so that the state does not flap
-            self._backoff.on_failure(began_at, now, wait_s)
-            failures = self._failures[record[:3]] = self._failures.get(record[:3], 0) + 1
+            failures = self._failures.setdefault(record[:3], _Failures(task.status.records))
+            failures.refusal = error if isinstance(error, RefusalError) else None
+            failures.count += 1
+            failures.refusals += failures.refusal is not None
+            if failures.refusal and task.status.records > failures.delivered:
+                self._backoff.on_inconclusive()
+            else:
+                self._backoff.on_failure(began_at, now, wait_s)
             if task.status.state != "retrying" or now > self._reported_at + _REPORT_INTERVAL_S:
                 task.on_error(error)
                 self._reported_at = now
             self._lock.notify_all()
-        return _BACKOFF.wait_s(failures)
+        return _BACKOFF.wait_s(failures.count)

@@ -14,7 +14,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 from streambus_connect._failure_points import intercepted
-from streambus_connect._runtime.cluster import Cluster
+from streambus_connect._runtime.cluster import Cluster, retained_offsets
 from streambus_connect._runtime.progress import group_offsets
 from streambus_connect._runtime.task import Task
 from streambus_connect._runtime.worker import run_task
@@ -84,7 +84,7 @@ class Trial:
         self._timeout_s, self._exactly_once = timeout_s, exactly_once
         self._count, self._deadline = 0, 0.0
         self._failures: list[str] = []  # since the last items were fed
-        self._is_crashed = False
+        self._is_crashed = self._has_disk = False
         self.failed_points: set[str] = set()
 
     def feed(self) -> None:
@@ -105,10 +105,18 @@ class Trial:
         assert may_wait or not missing, self._describe(f"missing: {missing[:10]}")
         return not missing
 
+    def _may_arrive(self) -> bool:
+        """A record sink's local files must be complete once it has committed all offsets."""
+        if self._exactly_once or not self._has_disk:
+            return True
+        offsets = group_offsets(self._task)
+        retained = retained_offsets(self._task.admin, self._task.context.topics[0])
+        return any(offsets.get(where, 0) < each.stop for where, each in retained.items())
+
     def _is_done(self) -> bool:
         if self._is_crashed:
             return True
-        if not self.has_all():
+        if not self.has_all(may_wait=self._may_arrive()):
             return False
         if not self._failures:
             return True
@@ -129,10 +137,11 @@ class Trial:
                 raise stop.error
             problem = f"the connector has failed: {task.status.error}"
             assert task.status.state != "failed", self._describe(problem)
-            if not self._is_crashed:
+            if self._is_crashed:
+                self._is_crashed = False
+                on_crash()
+            elif not self._failures:  # the last commit of a stopping task can fail too
                 break
-            self._is_crashed = False
-            on_crash()
         self.has_all(may_wait=False)
 
     def _fails_at(self, point: str, visited: set[str], kind: str) -> bool:
@@ -148,6 +157,7 @@ class Trial:
         """End the task once at each point, and start a new one. A disk loses power as well."""
         visited: set[str] = set()
         images: list[Image] = []
+        self._has_disk = disk is not None
 
         def crash(point: str) -> None:
             if self._is_crashed:  # cleanup code and other threads must not commit either
@@ -191,7 +201,7 @@ class Trial:
     def lose_offset_commits(self) -> None:
         """Take back a record sink's last commits, as if it had crashed before them.
 
-        Its consumer commits in the background and when it closes, so a `Crash` cannot prevent that.
+        A `Crash` at the first commit may repeat only one record; this repeats many.
         """
         offsets = group_offsets(self._task)
         self.run()

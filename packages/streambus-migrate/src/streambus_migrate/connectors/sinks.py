@@ -56,6 +56,7 @@ _DATE_FOLDERS = {
     "HourlyPartitioner": "year=%Y/month=%m/day=%d/hour=%H",
 }
 _BODY = "a request's body is the value of one record, unchanged"
+_RETRIED = "a refused record is retried, and blocks later ones; set dead_letters and attempts"
 _HTTP = table(
     maps_to("request.method", "method", choice("POST PUT PATCH")),
     not_supported(_BODY, "batch.max.size", ["1"]),
@@ -232,7 +233,13 @@ def http(draft: Draft) -> None:
     if key in draft.values:
         draft.differ(key, "responses are not recorded; dead_letters takes refused records")
     if draft.take("behavior.on.error", "fail", str.lower) != "fail":
-        draft.differ("behavior.on.error", "failures are retried; set dead_letters for bad records")
+        draft.differ("behavior.on.error", _RETRIED)
+    if (retries := draft.take("max.retries", "", integer)) is not None:
+        if draft.raw("errors.tolerance").lower() == "all":
+            reason = "a refused record then becomes a dead letter; outages have no limit"
+            draft.put("max.retries", "attempts", max(retries, 0) + 1, reason)
+        else:
+            draft.differ("max.retries", _RETRIED)
     draft.apply(_HTTP)
 
 
