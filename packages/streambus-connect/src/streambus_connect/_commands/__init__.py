@@ -91,6 +91,41 @@ def status(
 
 
 @app.command()
+def verify(
+    file: _File,
+    names: _Names = None,
+    table: Annotated[
+        list[str] | None,
+        typer.Option("--table", metavar="SCHEMA.TABLE", help="Only these tables; may contain *."),
+    ] = None,
+    repair: Annotated[bool, typer.Option("--repair", help="Copy differing rows again.")] = False,
+    ignore_extra: Annotated[
+        bool, typer.Option("--ignore-extra", help="Accept rows that only a copy has.")
+    ] = False,
+    keys: Annotated[
+        int, typer.Option(min=0, metavar="COUNT", help="Differing keys to name for each copy.")
+    ] = 100,
+    wait: Annotated[
+        float,
+        typer.Option(parser=options.seconds(0), metavar="SECONDS", help="Time to wait for lag."),
+    ] = 300,
+    output: _Output = Output.table,
+    brokers: _Brokers = DEFAULT_BROKERS,
+    timeout: _Timeout = 10,
+) -> int:
+    """Compare PostgreSQL tables with their sql and delta copies, while both are written.
+
+    Exits with 0 if they are equal, 8 if one differs, and 7 if one could not be verified.
+    """
+    from streambus_connect._commands.session import Session
+    from streambus_connect._commands.verification import VerifyCommand
+
+    command = VerifyCommand(names or [], table or [], repair, ignore_extra, keys, wait)
+    with exit_on_error(), Session(file, [], brokers, timeout) as session:
+        return command.run(session, output)
+
+
+@app.command()
 def reset(
     file: _File,
     name: Annotated[str, typer.Argument(metavar="NAME", help="A stopped or failed connector.")],

@@ -1,0 +1,163 @@
+"""Reads tables as a sink would receive them, with one short statement for each chunk."""
+# ruff: noqa: S608 - names and values are quoted
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+from streambus_connect._plugin import Finding, Json
+from streambus_connect._postgres.catalog import (
+    Type,
+    read_definition,
+    read_filter,
+    read_labels,
+    read_types,
+)
+from streambus_connect._postgres.connection import identifier
+from streambus_connect._postgres.pgoutput import Row as Texts
+from streambus_connect._postgres.pgoutput import copied_row
+from streambus_connect._postgres.position import Position, parse_position
+from streambus_connect._postgres.shapes import Published
+from streambus_connect._postgres.source import PostgresSource
+from streambus_connect._postgres.values import encoding_of
+from streambus_connect._rows import comparison
+from streambus_connect._rows.changes import Row, to_json
+from streambus_connect._rows.comparison import STORAGE, SourceTable, page_ranges
+from streambus_connect._rows.reader import from_json
+from streambus_connect._rows.schemas import connect_converter
+from streambus_connect._rows.tables import TableId
+from streambus_connect.errors import OutageError
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from streambus_connect._postgres.tables import Table
+
+_LIMITS = """
+    SET LOCAL lock_timeout = '5s'; SET LOCAL statement_timeout = '1min';
+    SET LOCAL tcp_user_timeout = '30s'; SET LOCAL enable_sort = off; SET LOCAL enable_seqscan = off;
+"""
+
+
+class ComparedSource(PostgresSource):
+    """Reads beside the running source. It uses neither the slot nor a long transaction."""
+
+    def tables(self, position: Json) -> dict[str, SourceTable]:
+        """The selected tables other than outboxes, with the exclusions of a stored position."""
+        publication, found = self._publication, {}
+        if isinstance(stored := parse_position(position), Position):
+            publication.adopt(stored)
+        else:
+            publication.load()
+        prefix = self.settings.topic_prefix or self.context.name
+        labels = read_labels(self._connection)
+        for name, table in publication.tables.items():
+            if self.settings.is_outbox(name):
+                continue
+            shown, names = publication.shown(table), [x.name for x in table.layout.fields]
+            key = [] if publication.exclusions.withheld_keys(table) else list(table.layout.key)
+            parts = [each.layout for each in table.partitions]
+            published = Published(table.layout, parts, shown, labels)
+            member = stored.tables.get(name) if isinstance(stored, Position) else None
+            if member and member.shape:
+                published.drift(member.shape)  # adds the former names, as the source does
+            found[name] = SourceTable(
+                TableId(prefix, table.schema, table.table),
+                publication.topic(name),
+                [each for each in names if each in shown or each in key],
+                key,
+                [each for each in names if each not in shown],
+                published.shape.pack(),
+            )
+        return found
+
+    def present_lsn(self) -> int:
+        """An LSN after all visible commits. The transaction ID makes an idle server flush it."""
+        query = "SELECT pg_current_wal_insert_lsn() - '0/0', pg_current_xact_id()"
+        return int(self._connection.execute(query)[0])
+
+    def behind(self, position: Json, lsn: int, tables: dict[str, SourceTable]) -> set[str]:
+        """The tables of which a position lacks a snapshot, a migration or changes before an LSN."""
+        stored = parse_position(position)
+        if not isinstance(stored, Position) or stored.lsn < lsn:
+            return set(tables)
+        shapes = {name: each.shape for name, each in stored.tables.items()}
+        return {x for x in tables if x in stored.pending or shapes.get(x) != tables[x].revision}
+
+    def pause_of(self, name: str) -> Finding | None:
+        """Why the source must not read a table, as of the last ``tables``."""
+        table = self._publication.tables.get(name)
+        state = self._publication.pause(table) if table else None
+        return Finding(state.problem, state.remedy) if state else None
+
+    def rows(self, source: SourceTable) -> Iterator[list[Row]]:
+        """Yield chunks of decoded rows. A row lacks the values that no record could hold."""
+        connection, table = self._connection, self._publication.tables[source.name]
+        columns = read_definition(connection, table.oid).columns
+        types = read_types(connection, (x for x in columns if x.name in source.columns))
+        if list(types) != source.columns:
+            raise OutageError(f"{source.name} was altered")
+        condition = read_filter(connection, table.entry) if table.has_filter else "true"
+        query = f"SELECT {', '.join(map(identifier, types))} FROM {table.sql} WHERE ({condition})"
+        key = source.key
+        for chunk in self._by_key(query, types, key) if key else self._by_page(query, table):
+            values = zip(types.items(), zip(*chunk, strict=True), strict=True)
+            decoded = [self._decoded(y, texts, x in source.excluded) for (x, y), texts in values]
+            rows = [dict(zip(types, each)) for each in zip(*decoded, strict=True)]  # noqa: B905 - the keyword slows down each row
+            if any(... in each for each in decoded):
+                rows = [{x: y for x, y in row.items() if y is not ...} for row in rows]
+            yield rows
+
+    def _decoded(self, kind: Type, texts: tuple[str | None, ...], is_only_key: bool) -> list[Any]:
+        """Encode and decode a column's values. An invalid one becomes ``...``."""
+        encoding, settings = encoding_of(kind, self.settings), self.settings
+        encode = encoding.convert
+        try:
+            values: list[Any] = from_json(to_json([x if x is None else encode(x) for x in texts]))
+        except ValueError:
+            if len(texts) == 1:
+                return [...]
+            return [self._decoded(kind, (each,), is_only_key)[0] for each in texts]
+        has_schema = settings.key_schemas if is_only_key else settings.value_schemas
+        if has_schema and (decode := connect_converter(encoding.schema())):
+            return [each if each is None else decode(each) for each in values]
+        return values
+
+    def _by_key(self, query: str, types: dict[str, Type], key: list[str]) -> Iterator[list[Texts]]:
+        """Follow the key's index, with the operators that a snapshot uses."""
+        casts = {x: f"::{types[x].schema}.{identifier(types[x].name)}" for x in key}
+        order = ", ".join(identifier(x) + (casts[x] if types[x].kind == "e" else "") for x in key)
+        schemas = ", ".join(["pg_catalog", *(types[x].schema for x in key if types[x].kind == "b")])
+        after, limit = "", min(100, comparison.CHUNK_ROWS_MAX)
+        while True:
+            counts = []
+            for chunk in self._copy(f"{query}{after} ORDER BY {order} LIMIT {limit}", schemas):
+                counts.append(len(chunk))
+                last = dict(zip(types, chunk[-1], strict=True))
+                yield chunk
+            if sum(counts) < limit:
+                return
+            literals = ("'" + str(last[x]).replace("'", "''") + "'" + casts[x] for x in key)
+            after = f" AND ({order}) > ({', '.join(literals)})"
+            # Large rows get fewer per statement, so that it ends before they are compared.
+            limit = counts[0] if counts[1:] else min(2 * limit, comparison.CHUNK_ROWS_MAX)
+
+    def _by_page(self, query: str, table: Table) -> Iterator[list[Texts]]:
+        execute = self._connection.execute
+        pages, parts, *_ = execute(_LIMITS + STORAGE.format(table.oid))
+        [may_split] = execute(f"SELECT has_column_privilege({table.oid}, 'ctid', 'SELECT')")
+        for condition in page_ranges(int(pages or 0), int(parts)) if may_split == "t" else ["true"]:
+            yield from self._copy(f"{query} AND {condition}", "pg_catalog")
+
+    def _copy(self, query: str, schemas: str) -> Iterator[list[Texts]]:
+        connection = self._connection
+        connection.execute(f"{_LIMITS} SET LOCAL search_path = {schemas}; COPY ({query}) TO STDOUT")
+        chunk: list[bytes] = []
+        size_bytes, has_ended = 0, False
+        while not has_ended:
+            lines, has_ended = connection.receive(0.05)
+            chunk += lines
+            size_bytes += sum(map(len, lines))
+            if chunk and (has_ended or size_bytes >= comparison.CHUNK_BYTES_MAX):
+                yield [copied_row(each, connection.codec) for each in chunk]
+                chunk, size_bytes = [], 0

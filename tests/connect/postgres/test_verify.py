@@ -1,0 +1,240 @@
+"""``streambus connect verify`` beside a running source, `sql` sink and `delta` sink."""
+
+import threading
+
+import psycopg
+import pyarrow as pa
+import pytest
+from deltalake import DeltaTable, write_deltalake
+from psycopg.sql import quote
+
+from streambus_connect._commands import verification
+from streambus_connect._failure_points import intercepted
+from streambus_connect._rows import comparison
+from streambus_connect._runtime import source
+from streambus_connect._verify import passes
+from tests.connect.commands import connect, paste, rows
+from tests.connect.postgres import samples
+from tests.connect.postgres.driver import LARGE, TABLE
+from tests.support.waiting import wait_until
+
+FILL = "insert into t select n, 'v' || n from generate_series(1, 20) n"
+
+
+@pytest.fixture(autouse=True)
+def _small_chunks(monkeypatch):
+    monkeypatch.setattr(comparison, "CHUNK_ROWS_MAX", 7)
+    monkeypatch.setattr(comparison, "CHUNK_PAGES", 1)
+    monkeypatch.setattr(source, "_MOVED_INTERVAL_S", 0.1)
+    monkeypatch.setattr(passes, "GRACE_S", 120)
+
+
+def file(copies):
+    sinks = dict(copies.settings)
+    return copies.pipeline.file("all", sources={"shop": sinks.pop("shop")}, sinks=sinks)
+
+
+def verify(copies, *words, code=0):
+    found = rows(copies.pipeline, "verify", file(copies), *words, code=code)
+    return {(each["sink"], each["table"].partition(".")[2]): each for each in found}
+
+
+def named(result):
+    return sorted((x["kind"], *x["key"].values(), *x["columns"]) for x in result["differences"])
+
+
+def lake(copies, table="t"):
+    return DeltaTable(copies.pipeline.folder / "lake" / f"shop.public.{table}")
+
+
+def plant(copies, table, **row):
+    """Insert a row into both copies."""
+    copies.sql(f"insert into copy.{table} values ({', '.join(map(quote, row.values()))})")
+    delta = lake(copies, table)
+    write_deltalake(
+        delta, pa.Table.from_pylist([row], pa.schema(delta.schema().to_arrow())), mode="append"
+    )
+
+
+def once(point, action):
+    pending = [action]
+    return intercepted(lambda name: name == point and pending and pending.pop()())
+
+
+def test_verify_names_differences_and_repairs_only_its_own_rows(copies):
+    copies.both(f"{TABLE}; create table log (n int, v text); alter table log replica identity full")
+    copies.sql(f"{FILL}; insert into log values (1, 'a'), (1, 'a'), (2, null), (3, '')")
+    copies.settle("t", "log")
+    copies.sql("delete from t where id in (19, 20)")
+    assert [each["rows"] for each in verify(copies).values()] == [4, 4, 18, 18]
+
+    copies.sql("delete from copy.t where id = 8; update copy.t set v = 'V9' where id = 9")
+    copies.sql("delete from copy.log where n = 1")
+    lake(copies).delete("id = 8")
+    lake(copies).update({"v": "'V9'"}, predicate="id = 9")
+    lake(copies, "log").delete("n = 1")
+    plant(copies, "t", id=19, v="another writer's")
+    plant(copies, "t", id=20, v="v20")
+    plant(copies, "log", n=2, v=None)
+    found = verify(copies, code=8)
+    for sink in ("copy", "lake"):
+        assert named(found[sink, "t"]) == [
+            ("changed", 9, "v"),
+            ("extra", 19),
+            ("extra", 20),
+            ("missing", 8),
+        ]
+        assert named(found[sink, "log"]) == [("duplicate", 2, None), ("missing", 1, "a")]
+
+    found = verify(copies, "--repair", code=8)
+    for sink in ("copy", "lake"):
+        assert (found[sink, "t"]["repaired"], found[sink, "t"]["reason"]) == (3, "others")
+        assert sorted(each["id"] for each in copies.rows(sink, "t")) == list(range(1, 20))
+        assert sorted(each["n"] for each in copies.rows(sink, "log")) == [1, 1, 2, 2, 3]
+        copies.settings[sink]["exclusive"] = True
+    assert verify(copies, "--table", "public.t", "--ignore-extra")["lake", "t"]["ignored_rows"] == 1
+    for each in found.values():
+        paste(each["remedy"])
+    assert not list(copies.differences(["t", "log"]))
+
+
+@pytest.mark.parametrize(
+    "encodings", [{}, {"value_schemas": True, "decimals": "precise", "times": "adaptive"}]
+)
+def test_verify_accepts_types_collations_and_transforms(copies, encodings, monkeypatch):
+    values = [*samples.COMMON, *[("int4", "1")] * 60]
+    columns = ", ".join(f"c{n} {each[0]}" for n, each in enumerate(values))
+    copies.sql(f"""{samples.SETUP}; create extension citext;
+        create table wide (id int primary key, {columns});
+        create table copy.wide (like wide including all);
+        insert into wide values (1, {", ".join(quote(each[1]) for each in values)});
+        insert into wide values (2);
+        create table t (a citext, card_id text, m mood, card text, note text, n numeric(5, 1),
+            primary key (m, a, card_id));
+        create table copy.t (n numeric(9, 3), a text collate "C", card_id text, m text, own int,
+            primary key (a, m, card_id));
+        insert into t select a, 'secret', m, 'secret', 'x', 1.5
+            from unnest(enum_range(null::mood)) m,
+            unnest(array['a', 'B', 'c', 'D', 'a-b', 'ab', 'é', '', 'it''s', '\\']) a""")
+    copies.settings["shop"] |= encodings | {"exclude_columns": ["public.t.card*"], "partitions": 3}
+    copies.settings["shop"]["rename"] = [["shop.public.(.*)", r"shop.renamed.\1"]]
+    copies.settings["copy"]["exclude_fields"] = ["note"]
+    copies.start()
+    found = verify(copies)
+    assert [each["rows"] for each in found.values()] == [20, 20, 2, 2]
+    assert found["copy", "t"]["ignored_columns"] == ["note", "card"]
+
+    copies.sql("update copy.t set n = 1.501 where (a, m) = ('B', 'ok')")
+    copies.sql("delete from copy.wide where id = 2; update copy.wide set id = 2")
+    monkeypatch.setattr(verification, "PROGRESS_S", 0)
+    text = connect(copies.pipeline, "verify", file(copies), "copy", code=8)
+    assert 'changed {"m": "ok", "a": "B", "card_id": "(excluded)"} n' in text
+    assert 'changed {"id": 2} ' + ", ".join(f"c{n}" for n in range(len(values))) in text
+    assert "read 20 rows of the source" in text
+    assert "secret" not in text
+    assert [each["repaired"] for each in verify(copies, "copy", "--repair").values()] == [1, 2]
+
+
+def test_verify_judges_rows_that_never_stop_changing(copies):
+    copies.both("create table t (id int primary key, n int, large text)")
+    copies.both("create table log (n int); alter table log replica identity full")
+    copies.sql(f"insert into t select n, 0, {LARGE} from generate_series(1, 9) n")
+    copies.sql("insert into t values (100, 0, ''); insert into log values (0), (0)")
+    copies.settings["lake"] |= {"topics": ["shop.public.t"], "flush_ms": 500}
+    copies.settings["shop"]["partitions"] = 3
+    copies.start()
+    verify(copies)
+    stopping = threading.Event()
+
+    def write():
+        with psycopg.connect(copies.settings["shop"]["url"], autocommit=True) as connection:
+            while not stopping.wait(0.05):
+                connection.execute(
+                    "update t set n = n + 1; update t set id = id + 1 where id >= 100;"
+                    " update log set n = n + 1"
+                )
+
+    (writer := threading.Thread(target=write)).start()
+    try:
+        copies.sql(
+            "update copy.t set large = 'wrong' where id = 3; delete from copy.t where id = 4"
+        )
+        found = verify(copies, code=8)
+        assert named(found.pop(("copy", "t"))) == [("changed", 3, "large"), ("missing", 4)]
+        assert [each["result"] for each in found.values()] == ["equal", "equal"]
+        assert verify(copies, "copy", "--repair")["copy", "t"]["repaired"] == 2
+    finally:
+        stopping.set()
+        writer.join()
+    wait_until(lambda: not list(copies.differences(["t"])), timeout_s=60)
+
+
+@pytest.mark.parametrize("sink", ["copy", "lake"])
+def test_repair_keeps_newer_changes(copies, sink):
+    copies.settings[sink]["exclusive"] = True
+    copies.settings = {name: copies.settings[name] for name in ("shop", sink)}
+    copies.both(TABLE)
+    copies.sql(FILL)
+    copies.settle("t")
+    if sink == "lake":
+        lake(copies).update({"id": "id + 100"}, predicate="id <= 3")
+    copies.sql("update copy.t set id = id + 100 where id <= 3")
+
+    def change():
+        copies.sql("update t set v = 'new' where id = 1; delete from t where id = 2")
+        copies.sql("insert into t values (101, 'new')")
+        wait_until(lambda: {"id": 101, "v": "new"} in copies.rows(sink, "t"), timeout_s=60)
+
+    with once("before repair", change):
+        verify(copies, "--repair")
+    assert not list(copies.differences(["t"]))
+
+
+def test_verify_never_calls_equal_what_it_has_not_compared(copies, monkeypatch):
+    del copies.settings["lake"]
+    copies.both(f"{TABLE}; create table empty (id int primary key)")
+    copies.sql(FILL)
+    copies.settle("t")
+    with once("before catch up", lambda: copies.both("alter table t add w int default 5")):
+        assert verify(copies)["copy", "t"]["ignored_columns"] == []
+
+    copies.sql("drop table copy.empty; alter table copy.t drop v")
+    found = verify(copies, code=8)
+    assert [each["reason"] for each in found.values()] == ["table", "columns"]
+    copies.sql("create table copy.empty (id int primary key); alter table copy.t add v varchar(2)")
+    result = verify(copies, "--repair", "--keys", "1", code=8)["copy", "t"]
+    assert (result["reason"], result["repaired"], result["changed"]) == ("refused", 9, 11)
+    assert len(result["differences"]) == 1
+    copies.sql("alter table copy.t alter v type text")
+    paste(found["copy", "t"]["remedy"])
+    assert not list(copies.differences(["t"]))
+
+    monkeypatch.setattr(passes, "GRACE_S", 0)
+    for name in ("copy", "shop"):
+        copies.stop(name)
+        copies.sql("delete from t where id = (select max(id) from t)")
+        result = verify(copies, "--repair", code=7)["copy", "t"]
+        assert (result["reason"], len(copies.rows("copy", "t"))) == ("stopped", 20)
+        assert result["problem"].startswith(name)
+
+    copies.settings["copy"]["url"] += "_missing"
+    assert {each["reason"] for each in verify(copies, code=7).values()} == {"error"}
+    copies.settings["copy"]["mode"] = "insert"
+    assert {each["result"] for each in verify(copies, code=7).values()} == {"skipped"}
+    connect(copies.pipeline, "verify", file(copies), "--table", "t", code=2)
+    connect(copies.pipeline, "verify", file(copies), "other", code=2)
+    connect(copies.pipeline, "verify", copies.file("shop"), code=2)
+
+
+def test_repair_keeps_the_rows_of_tables_that_share_a_copy(copies):
+    del copies.settings["lake"]
+    copies.both(TABLE)
+    copies.sql(f"{FILL}; create table u (like t including all); insert into u values (50, 'u')")
+    copies.settings["copy"] |= {"table": "copy.t", "exclusive": True}
+    copies.start()
+    verify(copies)
+    copies.sql("delete from copy.t where id = 1")
+    assert (
+        verify(copies, "--table", "public.t", "--repair", code=7)["copy", "t"]["reason"] == "shared"
+    )
+    assert len(copies.rows("copy", "t")) == 21
