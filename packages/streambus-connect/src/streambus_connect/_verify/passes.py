@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import shlex
 import time
 from contextlib import closing
@@ -31,6 +32,8 @@ if TYPE_CHECKING:
 
 _PASSES_MAX = 3
 _POLL_S_MIN, _POLL_S_MAX = 0.05, 1
+_MIGRATION_S = 15
+"""How long a sink may take for a migration that has no records, and so moves no position."""
 GRACE_S = 5.0
 """How long a connector may seem stopped or paused. It may be starting, or about to try again."""
 
@@ -59,6 +62,7 @@ class Passes:
         self._markers = MarkerReader(task)
         self._seen: dict[Pair, object] = {}  # the markers at step 1
         self._waited_s: dict[Task, float] = {}  # without success
+        self._migrated_at = math.inf
 
     def run(self, *, repairs: bool) -> None:
         """Compare, and repair the differences that a second pass confirms."""
@@ -68,12 +72,11 @@ class Passes:
                 self._repair([each for each in self._pairs if each.result.reason == "rows"])
 
     def _compare(self, pairs: list[Pair]) -> None:
-        """Repeat the pass for tables that were altered, or whose copy may be about to be."""
-        for attempt in range(_PASSES_MAX):
+        """Repeat the pass for tables that were altered meanwhile."""
+        for _ in range(_PASSES_MAX):
             if pairs:
                 self._pass(pairs)
-            reasons = ("altered", "changes", *(() if attempt else ("error", "table", "columns")))
-            pairs = [each for each in pairs if each.result.reason in reasons]
+            pairs = [each for each in pairs if each.result.reason in ("altered", "changes")]
 
     def _repair(self, pairs: list[Pair]) -> None:
         for pair in pairs:
@@ -136,7 +139,9 @@ class Passes:
             name, last = pair.table.name, pair.result
             pair.result = Result(source=last.source, table=name, sink=last.sink)
             pair.failure = pair.doubt = None
-            self._seen[pair] = self._markers.by_topic.get(pair.topic)
+            self._seen[pair] = markers = self._markers.by_topic.get(pair.topic)
+            if markers and len(markers) == 1 and markers[0].definition:
+                pair.sink.definitions = {**pair.sink.definitions, pair.topic: markers[0].definition}
             pair.table = self._tables.get(name, pair.table)
             if name not in self._tables:
                 pair.failure = Obstacle("altered", f"{name} was dropped or renamed", AGAIN)
@@ -261,6 +266,10 @@ class Passes:
         unread = {x: range(max(offsets.get(x, 0), y.start), y.stop) for x, y in ends.items()}
         if any(each.record_count for each in task.cluster.read(unread)):
             return True
+        if pair.sink.follows_migrations and pair.sink.describe_copy(pair.topic, pair.table).absent:
+            self._migrated_at = min(self._migrated_at, time.monotonic() + _MIGRATION_S)
+            if time.monotonic() < self._migrated_at:
+                return True
         markers = self._markers.by_topic.get(pair.topic, [])
         if not (len(markers) == 1 and markers[0].is_repeat and pair.sink.is_copy and positions):
             return False
@@ -269,5 +278,7 @@ class Passes:
             coverage.load(positions)
         if positions.keys() - coverage.entries.keys():
             return False
-        step = next_step(markers[0], positions, coverage.entries, can_replace=pair.sink.may_skip)
+        keeps_rows = markers[0].keeps_rows and not pair.sink.follows_migrations
+        can_replace = pair.sink.may_skip and not keeps_rows
+        step = next_step(markers[0], positions, coverage.entries, can_replace=can_replace)
         return step in ("wait", "replace")
