@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
     from bench.report import Row
 
-PARTS = ("points", "everyday", "range", "space", "open", "large", "log", "stalls", "growth")
+PARTS = ("points", "everyday", "overwritten", "range", "space", "open", "large", "log", "stalls", "growth")
 
 
 def main(arguments: list[str]) -> int:
@@ -100,6 +100,8 @@ def run(arena: Workspace, given: argparse.Namespace) -> int:
         add("everyday", everyday.scans_with_writes(arena))
         add("everyday", everyday.uncached_reads(arena))
         add("everyday", everyday.key_only_scans(arena))
+    if "overwritten" in given.only:
+        add("overwritten", points.overwritten_gets(arena))
     if "range" in given.only:
         add("range", points.range_deletes(arena))
     if "space" in given.only:

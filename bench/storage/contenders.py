@@ -178,6 +178,7 @@ class RocksDB:
         table.set_bloom_filter(BLOOM_BITS, False)
         options.set_block_based_table_factory(table)
         self._db = rocksdict.Rdict(str(path), options)
+        self.flush = self._db.flush
         self.put = self._db.put
         self.get = self._db.get
 

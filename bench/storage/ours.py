@@ -57,6 +57,10 @@ class StreamBus:
         """See `Contender`."""
         return [*self.tree.scan(start, limit=count)]
 
+    def flush(self) -> None:
+        """Write the memtable to a table."""
+        self.tree.flush()
+
     def settle(self) -> None:
         """See `Contender`."""
         self.tree.flush()

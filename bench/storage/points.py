@@ -199,6 +199,25 @@ def _cold_gets(arena: Workspace, names: list[str]) -> list[Row]:
     return rows("get, cold", samples, "µs", {}, note)
 
 
+def overwritten_gets(arena: Workspace) -> list[Row]:
+    """Get each key once after all were overwritten, while the cache holds the old values."""
+    pairs = arena.pairs[:200_000]
+    wanted = random.Random(arena.seed).sample([key for key, _ in pairs], len(pairs))
+
+    def measure(name: str) -> float:
+        with arena.fresh(name, "over", memtable_bytes=64 << 20, cache_bytes=32 << 20) as contender:
+            for _ in range(2):
+                fill(contender, pairs)
+                contender.flush()  # type: ignore[attr-defined]  # both of these engines have it
+                taken = gets(contender, wanted)
+            return taken
+
+    names = [name for name in (OURS, "RocksDB") if name in arena.makers]
+    samples = interleave({n: partial(measure, n) for n in names}, repeats=arena.repeats)
+    note = f"{len(pairs):,} keys, flushed; cache 32 MiB"
+    return rows("get, after overwriting", samples, "µs", {"RocksDB": ratio_at_most(1.0)}, note)
+
+
 def range_deletes(arena: Workspace) -> list[Row]:
     """Delete the middle 80 % of a settled database by one range, then scan the rest."""
     count = max(BATCH_ENTRIES, arena.entries // 10)
