@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import weakref
 from typing import TYPE_CHECKING
 
 import pytest
 
 from streambus_storage import LSMTree, Options
 from streambus_storage._sstable.cache import MISSES_TO_ADMIT
+from tests.support.waiting import wait_until
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -56,3 +58,12 @@ def test_full_cache_adapts_to_new_working_set(
     others = range(100, 100 + CACHED_BLOCKS - 1)
     rounds = [misses(tree, read, others) for _ in range(MISSES_TO_ADMIT + 1)]
     assert rounds == [len(others)] * MISSES_TO_ADMIT + [0]
+
+
+def test_blocks_of_deleted_tables_are_replaced_on_the_first_miss(tree: LSMTree) -> None:
+    misses(tree, LSMTree.get, range(100))
+    [old_table] = map(weakref.ref, tree._store.current_state().tables.by_number.values())
+    tree.put(b"000001", b"w" * 94)
+    tree.compact()
+    wait_until(lambda: old_table() is None, "the compaction to release its input")
+    assert [misses(tree, LSMTree.get, range(1, 20, 2)) for _ in range(2)] == [10, 0]

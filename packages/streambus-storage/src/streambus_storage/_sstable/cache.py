@@ -100,6 +100,11 @@ class BlockCache:
         self.misses = misses = self.misses + 1
         if cost <= self.bytes_max - self.bytes:
             return True
+        try:
+            if self._clock[0].owner() is None:  # the block to evict belongs to a deleted table
+                return True
+        except IndexError:
+            return False
         times, streaks = history
         is_recent = misses - times[index] <= len(self._clock)  # this would have been a hit
         streak = streaks[index] + 1 if is_recent else 1

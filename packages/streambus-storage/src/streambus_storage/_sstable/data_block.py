@@ -270,9 +270,21 @@ class PackedBlock:
         fingerprint = xxh3_64_intdigest(key) & 0xFF
         at = payload.find(fingerprint, fingerprints, end)
         while at >= 0:
-            found, value = self.entry(at - fingerprints)
-            if found == key:
-                return value
+            row = at - fingerprints
+            start, stop = self._pair.unpack_from(payload, self._starts + row * self._width)
+            # A short key and a short value each have a two-byte header, and need no decoder.
+            middle = start + 2 + payload[start + 1] if start < stop <= end else stop
+            if (
+                middle < stop
+                and payload[start] == BIN_8 == payload[middle]
+                and middle + 2 + payload[middle + 1] == stop
+            ):
+                if payload[start + 2 : middle] == key:
+                    return payload[middle + 2 : stop]
+            else:
+                found, value = self.entry(row)
+                if found == key:
+                    return value
             at = payload.find(fingerprint, at + 1, end)
         return MISSING
 
