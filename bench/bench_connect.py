@@ -33,9 +33,9 @@ from tests.support.waiting import wait_until
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
-_TABLE = """create table orders (id bigint primary key, customer int, email text, status text,
+ORDERS = """create table orders (id bigint primary key, customer int, email text, status text,
     amount numeric(12, 2), weight float8, paid bool, created timestamptz, token uuid, note text)"""
-_FILL = """insert into orders select n, mod(n, 5000), 'customer' || n || '@example.org', 'shipped',
+FILL = """insert into orders select n, mod(n, 5000), 'customer' || n || '@example.org', 'shipped',
     n / 100.0, n / 7.0, true, clock_timestamp(), md5(n::text)::uuid, repeat(md5(n::text), 3)
     from generate_series(%s::bigint, %s::bigint) n"""
 _ROW = (
@@ -118,7 +118,7 @@ class _Loads:
     def _database(self) -> Iterator[tuple[str, psycopg.Connection]]:
         url = self.postgres.create_database()
         with psycopg.connect(url, autocommit=True) as connection:
-            connection.execute(_TABLE)
+            connection.execute(ORDERS)
             yield url, connection
             connection.execute("drop table orders")
 
@@ -127,12 +127,12 @@ class _Loads:
         name, count = next(self.names), count or self.count
         self.admin.create_topic(topic := f"{name}.public.orders")
         with self._database() as (url, database):
-            database.execute(_FILL, (1, count))
+            database.execute(FILL, (1, count))
             config = {**debezium.debezium_config(url, name), **_ENCODINGS, "slot.name": name}
             ours = self._ours("sources", name, type="postgres", url=url, tables=["public.orders"])
             with self._peer(name, config) if is_peer else ours as pid:
                 snapshot = _rate(pid, lambda: self._end(topic), count)
-                database.execute(_FILL, (count + 1, 2 * count))
+                database.execute(FILL, (count + 1, 2 * count))
                 stream = _rate(pid, lambda: self._end(topic) - count, count)
                 return {"snapshot": snapshot, "stream": stream, "memory": _peak_mb(pid)}
 
@@ -175,14 +175,14 @@ class _Loads:
         with self._database() as (url, database), reader, ExitStack() as stack:
             settings = {"type": "postgres", "url": url, "tables": ["public.orders"]}
             owner = stack.enter_context(self._start("sources", name, **settings))
-            database.execute(_FILL, (0, 0))
+            database.execute(FILL, (0, 0))
             wait_until(reader.poll)
             for number in range(1, kills + 1):
                 standby = stack.enter_context(self._start("sources", name, **settings))
                 wait_until(lambda: len(self.admin.describe_group(f"connect-{name}").members) == 2)
                 killed_at = time.monotonic()
                 owner.kill()
-                database.execute(_FILL, (number, number))
+                database.execute(FILL, (number, number))
                 wait_until(reader.poll)
                 yield time.monotonic() - killed_at
                 owner = standby
