@@ -30,7 +30,18 @@ if TYPE_CHECKING:
 
     from bench.report import Row
 
-PARTS = ("points", "everyday", "overwritten", "range", "space", "open", "large", "log", "stalls", "growth")
+PARTS = (
+    "points",
+    "everyday",
+    "overwritten",
+    "range",
+    "space",
+    "open",
+    "large",
+    "log",
+    "stalls",
+    "growth",
+)
 
 
 def main(arguments: list[str]) -> int:

@@ -87,27 +87,33 @@ def record_stamps(batch: RecordColumns) -> list[Stamp]:
 
 def envelope_stamps(batch: RecordColumns, texts: Sequence[bytes | str | None]) -> list[Stamp]:
     """The stamps of Debezium's envelopes, given each value as JSON."""
-    stamps = record_stamps(batch)
-    for index, text in enumerate(texts):
+    stamps: list[Stamp] = []
+    partition, keys, prefix, previous = batch.partition, batch.keys, "[0,", 0
+    for time_ms, text in zip(batch.timestamps_ms, texts, strict=True):
         if text is None:
-            if index and stamps[index - 1].is_delete and batch.keys[index - 1] == batch.keys[index]:
-                stamps[index] = stamps[index - 1]
+            index = len(stamps)
+            is_paired = index and stamps[-1].is_delete and keys[index - 1] == keys[index]
+            stamps.append(stamps[-1] if is_paired else Stamp(partition, time_ms, True))
             continue
         try:
             envelope = _decode_envelope(text)
             envelope = envelope.payload or envelope
             source = envelope.source or _NO_SOURCE
-            previous = _decode_sequence(source.sequence)[0] if source.sequence else 0
+            sequence = source.sequence or "[0,0]"
+            if not sequence.startswith(prefix):  # which a transaction's changes share
+                previous = (_decode_sequence(sequence)[0] or 0) << 64
+                prefix = sequence[: sequence.index(",") + 1]
         except (msgspec.DecodeError, UnicodeError, RecursionError):
-            continue  # the sink decides whether the record is invalid
-        stamp = stamps[index]
-        stamp.is_delete = envelope.op == "d"
-        stamp.committed_us = source.ts_us or (source.ts_ms or 0) * 1000
-        stamp.read_us = envelope.ts_us or (envelope.ts_ms or 0) * 1000
+            stamps.append(Stamp(partition, time_ms, False))  # the sink decides whether it is valid
+            continue
         if previous and envelope.op == "r":  # the next transaction may have begun before it
-            stamp.position = previous << 64
-        elif isinstance(source.lsn, int):
-            stamp.position = (previous or 0) << 64 | source.lsn
+            position = previous
+        else:
+            position = previous | source.lsn if type(source.lsn) is int else 0
+        committed_us = source.ts_us or (source.ts_ms or 0) * 1000
+        read_us = envelope.ts_us or (envelope.ts_ms or 0) * 1000
+        is_delete = envelope.op == "d"
+        stamps.append(Stamp(partition, time_ms, is_delete, position, committed_us, read_us))
     return stamps
 
 

@@ -68,6 +68,8 @@ def _float(code: str, digits: int, value: Any) -> Any:
     """Accept a number if the nearest float equals it in every digit that it has."""
     if len(text := str(value)) <= digits and "e" not in text.lower():
         return value
+    if code == "<d" and repr(float(text)) == text:  # as the `postgres` source writes it
+        return value
     [stored] = struct.unpack(code, struct.pack(code, float(text)))
     number = Decimal(text)
     if number.is_finite() and number and number != Decimal(repr(stored)):
