@@ -12,8 +12,9 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from streambus_broker.network.handshakes import CONCURRENT_MAX, PER_ITERATION_MAX, HandshakeLimiter
+from streambus_broker.network.handshakes import CONCURRENT_MAX, HandshakeLimiter
 from streambus_broker.network.listener import bind
+from streambus_broker.network.scheduler import FairScheduler
 from streambus_broker.network.tls_port import TlsPort
 
 if TYPE_CHECKING:
@@ -22,9 +23,13 @@ if TYPE_CHECKING:
     from streambus_broker.network.admission import IncomingConnection
 
 
+def limiter(concurrent_max=CONCURRENT_MAX):
+    return HandshakeLimiter(FairScheduler(asyncio.get_running_loop(), lambda: 0.0), concurrent_max)
+
+
 def test_handshakes_are_limited_in_total_and_per_loop_iteration() -> None:
     async def shake_many() -> None:
-        handshakes, turn = HandshakeLimiter(), 0
+        handshakes, turn = limiter(), 0
         begun: dict[int, int] = {}
         most = 0
 
@@ -45,7 +50,9 @@ def test_handshakes_are_limited_in_total_and_per_loop_iteration() -> None:
         await asyncio.gather(*(shake() for _ in range(300)))
         turns.cancel()
         assert most <= CONCURRENT_MAX
-        assert max(begun.values()) <= PER_ITERATION_MAX
+        first, *later = begun.values()
+        assert first <= 8  # while the handshakes are a light flow
+        assert max(later) <= 6
         assert sum(begun.values()) == 300
         assert handshakes.under_way == 0
 
@@ -53,20 +60,22 @@ def test_handshakes_are_limited_in_total_and_per_loop_iteration() -> None:
 
 
 def test_neither_the_first_nor_the_last_client_waits_for_a_burst():
-    handshakes, order = HandshakeLimiter(1000), []
+    order = []
 
-    async def shake(index):
+    async def shake(handshakes, index):
         async with handshakes.place():
             order.append(index)
 
     async def burst():
-        tasks = [asyncio.create_task(shake(index)) for index in range(1000)]
+        handshakes = limiter(1000)
+        tasks = [asyncio.create_task(shake(handshakes, index)) for index in range(1000)]
         await asyncio.sleep(0)
         tasks[500].cancel()
         await asyncio.wait(tasks, timeout=60)
 
     asyncio.run(burst())
-    assert (order[:2], len(order)) == ([0, 999], 999)
+    assert (order[0], len(order)) == (0, 999)
+    assert 999 in order[:10]
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="other systems limit the backlog to 128")
@@ -81,7 +90,7 @@ def test_burst_fits_into_the_listen_backlog():
 
 def test_slot_is_freed_immediately_even_if_its_timer_is_overdue() -> None:
     async def overrun() -> None:
-        handshakes = HandshakeLimiter()
+        handshakes = limiter()
         async with handshakes.place():
             time.sleep(0.25)  # the loop is late on purpose
         assert handshakes.under_way == 0
@@ -93,7 +102,7 @@ def test_slot_is_freed_immediately_even_if_its_timer_is_overdue() -> None:
 
 def test_stalled_handshakes_do_not_block_others() -> None:
     async def stall() -> None:
-        handshakes = HandshakeLimiter()
+        handshakes = limiter()
 
         async def never() -> None:
             async with handshakes.place():
@@ -127,7 +136,7 @@ def test_no_handshake_begins_for_a_client_that_has_left() -> None:
             events.put_nowait(problem)
 
     async def serve(listener: socket.socket) -> str:
-        with closing(Port(listener, HandshakeLimiter(), 60)):
+        with closing(Port(listener, limiter(), 60)):
             return await events.get()
 
     with socket.create_server(("127.0.0.1", 0)) as listener:
@@ -151,7 +160,7 @@ def test_client_that_is_accepted_during_shutdown_is_disconnected() -> None:
             released.set()
 
     async def serve(listener: socket.socket) -> None:
-        with closing(Port(listener, HandshakeLimiter(), 60)):
+        with closing(Port(listener, limiter(), 60)):
             await asyncio.wait_for(released.wait(), 60)
 
     with (

@@ -150,6 +150,7 @@ def test_long_read_lets_later_requests_pass(running, reader, writer, monkeypatch
         writer.produce("t", b"v", partition=partition)
     node = running.broker.node
     monkeypatch.setattr(node, "steady_s", count(node.steady_s(), 0.02).__next__)  # a slow disk
+    monkeypatch.setattr(node.server, "steady_s", count(node.steady_s(), 0).__next__)
     requests = FetchRequest(0, 1, 9999, (), session_epoch=1), FetchRequest(0, 1, 0, ())
     reader.socket.sendall(b"".join(reader.encode(each, 3) for each in requests))
     assert reader.receive().session_epoch == -1
@@ -164,7 +165,8 @@ def test_a_backlog_reader_cannot_save_up_a_long_slice():
             client.produce("t", b"v", partition=partition)
         node = broker.broker.node
         later_s = node.steady_s() + 0.1  # enough idle time for the longest slice
-        node.steady_s = lambda: later_s + node.store.tree_reads / 1000  # each read takes 1 ms
+        node.steady_s = lambda: later_s + node.store.tree_reads * 0.0006  # all fit into one turn
+        node.server.steady_s = node.steady_s
         requests = FetchRequest(0, 1, 9999, (), session_epoch=1), FetchRequest(0, 1, 0, ())
         client.socket.sendall(b"".join(client.encode(each, 3) for each in requests))
         assert client.receive().session_epoch == -1
@@ -182,7 +184,7 @@ def test_large_request_is_applied_in_steps(is_interrupted):
             sizes.add(node.consumer_sessions.partition_count)
             return clock() + next(ticks) / 1000
 
-        node.steady_s = slow_clock
+        node.steady_s = node.server.steady_s = slow_clock
         client.ask(range(450))
         if is_interrupted:
             client.ask()

@@ -8,6 +8,8 @@ Rules:
   keep-alive with ``Connection: close``, which cannot race with the client's next request.
 - At either limit, clients that have kept the broker waiting for `STALL_S` are evicted. Silence in
   the backlog counts too, so that the stalls of the clients ahead of a probe do not add up.
+- A request waits for a turn of `network.scheduler` before it starts, and for each piece of its
+  body or of a streamed response. Probes do not wait.
 - Every 429 and 503, whichever handler sends it, has ``Retry-After``, and is counted.
 """
 
@@ -127,7 +129,27 @@ class PortLimits:
         return self._evict_stalled(kind, holders)
 
     async def serve(self, app: ASGIApp, scope: Scope, receive: Receive, send: Send) -> None:
-        """Pass one request to ``app``, or refuse it."""
+        """Pass one request to ``app`` in its connection's turns, or refuse it."""
+        if scope["path"] in PROBE_PATHS:
+            await self._serve(app, scope, receive, send)
+            return
+        scheduler, flow = self._node.server.scheduler, scope["state"]["flow"]
+
+        async def receive_in_turn() -> Message:
+            message = await receive()
+            if message.get("body"):
+                await scheduler.wait_for_turn(flow)
+            return message
+
+        async def send_in_turn(message: Message) -> None:
+            await send(message)
+            if message.get("more_body"):
+                await scheduler.wait_for_turn(flow)
+
+        await scheduler.wait_for_turn(flow)
+        await scheduler.charged(flow, self._serve(app, scope, receive_in_turn, send_in_turn))
+
+    async def _serve(self, app: ASGIApp, scope: Scope, receive: Receive, send: Send) -> None:
         root = scope["path"].removeprefix("/").partition("/")[0]
         kind = "scrape" if root in ("metrics", "health") else "request"
         is_admitted = scope["path"] in PROBE_PATHS or self._admits(kind)

@@ -26,7 +26,6 @@ if TYPE_CHECKING:
     from streambus_broker.partitions.node import Node
     from streambus_broker.security.credentials import Credentials
 
-_HANDSHAKES_PER_ITERATION = 16
 _HANDSHAKE_STALL_S = 3 * STALL_S
 """Longer than for a connection, because the evicted client gets no status."""
 _USE_HTTPS = b"this port speaks TLS: use https://\n"
@@ -71,7 +70,7 @@ class HttpPort(TlsPort):
         limits: PortLimits,
     ) -> None:
         # Handshakes are only paced: stalled ones must delay neither probes nor the data port.
-        pacing = HandshakeLimiter(limits.connections_max, _HANDSHAKES_PER_ITERATION)
+        pacing = HandshakeLimiter(node.server.scheduler, limits.connections_max)
         super().__init__(listener, pacing, node.config.handshake_timeout_ms / 1000)
         self._server = node.server
         self._credentials = credentials

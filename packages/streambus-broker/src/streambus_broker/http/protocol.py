@@ -14,6 +14,7 @@ from streambus_broker.http.overload import PORT_IS_FULL, STALL_S
 from streambus_broker.http.parsing import BoundedProtocol
 from streambus_broker.http.refusals import is_stream
 from streambus_broker.network.connection import restarts_timeout
+from streambus_broker.network.scheduler import Flow
 from streambus_broker.network.send_queue import limit_kernel_buffer
 
 if TYPE_CHECKING:
@@ -48,7 +49,7 @@ class HttpProtocol(BoundedProtocol):
         limit_kernel_buffer(transport)
         waited_s = silent_s(transport.get_extra_info("socket"))
         self._progress_s = self.loop.time() - min(waited_s, STALL_S)
-        for_handlers = {"transport": transport, "connection": weakref.proxy(self)}
+        for_handlers = {"transport": transport, "connection": weakref.proxy(self), "flow": Flow()}
         self.app_state = {**self.app_state, **for_handlers}  # ASGI exposes neither
         self.limits.clients[self] = None
 

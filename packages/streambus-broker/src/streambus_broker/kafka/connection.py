@@ -413,7 +413,7 @@ class KafkaConnection(Connection):
         """Continue a produce request in the next turn, or when the worker thread is done."""
         server = self._node.server
         if call.unpacking is None:
-            server.loop.call_soon(self._resume_produce, call)
+            server.scheduler.defer(self.flow, partial(self._resume_produce, call))
             return
 
         def resume(unpacking: asyncio.Task[Any]) -> None:

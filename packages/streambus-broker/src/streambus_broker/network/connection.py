@@ -12,8 +12,8 @@ Rules:
 - The broker stops reading from a client that does not read its responses, and queues that client's
   requests in the backlog. Requests are also queued while an earlier request on the connection waits
   for the disk (`Connection.hold_requests`).
-- One client cannot starve the others: its connection yields to the event loop after
-  `_BURST_BYTES_MAX`, after `_BURST_REQUESTS_MAX`, and after `_BURST_S_MAX`.
+- Requests are served in the connection's turns: see `network.scheduler`. A connection that waits
+  for a turn is not read, so the client's further requests stay in its socket.
 """
 
 from __future__ import annotations
@@ -32,6 +32,7 @@ from streambus_broker.network.abandonment import PendingChange
 from streambus_broker.network.confirmations import Confirmations
 from streambus_broker.network.detection import is_kafka
 from streambus_broker.network.memory import SMALL_BYTES, Account
+from streambus_broker.network.scheduler import Flow
 from streambus_broker.network.send_queue import SendQueue
 from streambus_broker.network.starting import refusal_to_send
 from streambus_protocol import (
@@ -62,9 +63,8 @@ _unpack_header = _HEADER.unpack_from
 _LENGTH_FIELD_BYTES = 4  # the size of the length field itself
 _LONG_READ_BYTES = 64 * 1024  # libuv stops reading by itself after a read below this size
 _BURST_BYTES_MAX = 512 * 1024  # libuv reads up to 32 times in a row, before any timer fires
-_BURST_REQUESTS_MAX = 128  # one read may contain thousands of requests
-_BURST_S_MAX = 0.010  # limits a burst of few but expensive requests
-_UNFLUSHED_BURSTS_MAX = 25  # responses wait for at most this many bursts of `_BURST_S_MAX`
+_TURN_REQUESTS_MAX = 128  # each may start a task, whose cost is not known yet
+_UNFLUSHED_S_MAX = 0.25  # how long responses wait for the remaining requests of their read
 _COALESCED_BYTES_MAX = 16 * 1024
 _PROGRESS_BYTES = 16 * 1024  # the largest TLS record
 _RESPONSE = int(FrameFlags.RESPONSE)
@@ -156,12 +156,12 @@ class Connection(asyncio.Protocol):
         "_decoder",
         "_deferred_bytes",
         "_hold_count",
-        "_long_bursts",
         "_out",
         "_partial",
         "_send_queue",
         "_serving",
         "_swept_bytes",
+        "_unflushed_s",
         "_write_paused",
         "account",
         "address",
@@ -173,6 +173,7 @@ class Connection(asyncio.Protocol):
         "fetch_fast_path",
         "fetch_session",
         "first_bytes",
+        "flow",
         "frame_began_tick",
         "has_session",
         "is_closed_by_broker",
@@ -238,7 +239,8 @@ class Connection(asyncio.Protocol):
         self._hold_count = 0
         self._burst_bytes = 0
         self._swept_bytes = 0  # `_sent_bytes` at the last `has_sent_more`
-        self._long_bursts = 0
+        self._unflushed_s = 0.0
+        self.flow = Flow()
         self._backlog: deque[Frame] = deque()
 
     # --- asyncio.Protocol ----------------------------------------------------------------------
@@ -283,8 +285,11 @@ class Connection(asyncio.Protocol):
                             server.coalescing.add(self)
                         self._coalesced += data
                         return
-                    if not self._coalesced:
-                        self._serve_single(route, correlation_id, data[_HEADER_BYTES:])
+                    if not self._coalesced and server.scheduler.begin(self.flow) is not None:
+                        try:
+                            self._serve_single(route, correlation_id, data[_HEADER_BYTES:])
+                        finally:
+                            server.scheduler.end()
                         server.after_read()
                         return
         if self.first_bytes is None:
@@ -354,7 +359,9 @@ class Connection(asyncio.Protocol):
 
     def eof_received(self) -> bool:
         """Close when the client has closed its side."""
-        self.process_coalesced()
+        if self._coalesced:
+            self.flow.is_exempt = True  # there is no later turn
+            self.process_coalesced()
         self._write_unsent()
         return False
 
@@ -562,6 +569,7 @@ class Connection(asyncio.Protocol):
         """Record that the handshake is done; a login may have to follow."""
         self.is_handshake_done = True
         self.account.is_exempt |= self.is_peer
+        self.flow.is_exempt = self.is_peer
         if not self.server.requires_login(self):
             self.accept_large_frames()
 
@@ -602,48 +610,71 @@ class Connection(asyncio.Protocol):
             busy_poll.begin()
 
     def _serve_all(self, frames: Iterable[Frame]) -> None:
-        out, steady_s = self._out, self.server.steady_s
-        deadline_s = steady_s() + _BURST_S_MAX
-        rest = deque(frames)
-        count = len(rest)
-        self._serving = True
-        try:
-            while rest:
-                is_late = len(rest) < count and steady_s() > deadline_s
-                if is_late or count - len(rest) >= _BURST_REQUESTS_MAX:
-                    self._long_bursts += is_late
-                    # Nothing is written yet: that would reset the connection of a client that
-                    # has closed after its last record with acks=0.
-                    self._backlog += rest
-                    self.hold_requests()
-                    self.server.loop.call_soon(self._resume_after_yield)
-                    return
-                closing = not self.ready and self.transport.is_closing()
-                if self._write_paused or self._hold_count or closing:
-                    self._backlog += rest
-                    break
-                response = self._serve_next(rest)
-                if response is not None:
-                    out.append(response)
-                    if len(response) > self.server.flush_bytes:
-                        self._serving = False
-                        self.flush()
-                        self._serving = True
-        finally:
-            self._serving = False
-        self._long_bursts = 0
+        """Serve requests in a turn; those that are left become the backlog."""
+        server, rest = self.server, deque(frames)
+        if rest and (deadline_s := server.scheduler.begin(self.flow)) is not None:
+            try:
+                self._serve_until(deadline_s, rest)
+            finally:
+                self._serving = False
+                server.scheduler.end()
+        if rest:
+            self._backlog += rest
+            if not self._is_stopped():
+                self._wait_for_turn()
+                return
+        self._unflushed_s = 0.0
         self.flush()
-        if self.server.due:
-            self.server.complete_ready_fetches()
+        if server.due:
+            server.complete_ready_fetches()
 
-    def _resume_after_yield(self) -> None:
-        """Resume serving this connection's requests after yielding to other connections."""
-        self.server.complete_ready_fetches()
+    def _is_stopped(self) -> bool:
+        if self._write_paused or self._hold_count:
+            return True
+        return not self.ready and self.transport.is_closing()
+
+    def _serve_until(self, deadline_s: float, frames: deque[Frame]) -> None:
+        server, left_min = self.server, max(len(frames) - _TURN_REQUESTS_MAX, 0)
+        while not self._is_stopped():
+            self._serving = True
+            response = self._serve_next(frames)
+            if response is not None:
+                self._out.append(response)
+                if len(response) > server.flush_bytes:
+                    self._serving = False
+                    self.flush()
+            if len(frames) <= left_min or server.steady_s() >= deadline_s:
+                break
+
+    def _wait_for_turn(self) -> None:
+        """Pause until the backlog's turn.
+
+        Nothing is written yet: that would reset the connection of a client that has closed after
+        its last record with acks=0.
+        """
+        # The backlog is one read, and the request that this read has completed.
+        server, first = self.server, self._backlog[0]
+        size_bytes = len(first[-1] if isinstance(first, tuple) else first)
+        self.hold_requests()
+        server.decoding_started(size_bytes)
+        server.scheduler.defer(self.flow, partial(self._take_turn, server.steady_s(), size_bytes))
+        if server.due:
+            server.flush_soon()
+
+    def _take_turn(self, queued_s: float, size_bytes: int) -> None:
+        server = self.server
+        server.decoding_ended(size_bytes)
         is_paused = self._hold_count > 1 or self._write_paused  # the backlog is not served now
-        if is_paused or self._long_bursts >= _UNFLUSHED_BURSTS_MAX:
-            self._long_bursts = 0
+        if is_paused or self._unflushed_s >= _UNFLUSHED_S_MAX:
+            self._unflushed_s = 0.0
             self.flush()
-        self.release_requests()
+        try:
+            self.release_requests()
+        except Exception:
+            self.abort()  # as the event loop does after a failed read
+            raise
+        if self._backlog:  # one pause of the process does not count fully
+            self._unflushed_s += min(server.steady_s() - queued_s, _UNFLUSHED_S_MAX / 5)
 
     def _serve_next(self, frames: deque[Any]) -> bytes | None:
         """Remove and serve the first request."""

@@ -16,6 +16,7 @@ if TYPE_CHECKING:
     from streambus_broker.network.busy_poll import BusyPoll
     from streambus_broker.network.handshakes import HandshakeLimiter
     from streambus_broker.network.memory import MemoryBudget
+    from streambus_broker.network.scheduler import FairScheduler
     from streambus_broker.security.audit import AuditLog
     from streambus_broker.security.credentials import Credentials
     from streambus_protocol import ProtocolError, TraceContext
@@ -54,6 +55,7 @@ class ServerContext(Protocol[ConnectionT, TargetT]):
     access_version: int
     uses_fast_paths: bool
     busy_poll: BusyPoll
+    scheduler: FairScheduler
     tracer: Tracer | None
     credentials: Credentials | None
     audit: AuditLog | None
@@ -107,6 +109,12 @@ class ServerContext(Protocol[ConnectionT, TargetT]):
 
     def release_memory(self, connection: ConnectionT) -> None:
         """Return a connection's share of the memory budget."""
+
+    def decoding_started(self, size_bytes: int) -> None:
+        """Charge a complete frame to the memory budget while it waits."""
+
+    def decoding_ended(self, size_bytes: int) -> None:
+        """Undo `decoding_started`."""
 
     def is_over_budget(self, connection: ConnectionT) -> bool:
         """Whether the memory budget has paused a connection."""

@@ -19,6 +19,7 @@ from streambus_broker.network.descriptors import descriptors_for_connections
 from streambus_broker.network.handshakes import HandshakeLimiter
 from streambus_broker.network.listener import bind
 from streambus_broker.network.memory import MemoryBudget
+from streambus_broker.network.scheduler import FairScheduler
 from streambus_broker.security.principal import BROKER, principal_of
 from streambus_protocol import FRAME_BYTES_MAX
 
@@ -66,7 +67,7 @@ class DataServer:
         memory: The budget for requests and responses.
         busy_poll: Keeps the loop awake for a moment after a request.
         coalescing: Serves heartbeats in batches while there are many.
-        steady_s: A clock that advances even while the event loop is blocked.
+        scheduler: Shares the event loop between the clients of all ports.
         is_caught_up: Whether the broker has loaded the current metadata since its start.
         after_read: Called when the requests of one read are served.
         adopt_kafka_client: Called with a connection whose first frame is a Kafka request.
@@ -85,7 +86,6 @@ class DataServer:
         self.dirty: list[Connection] = []
         self.tracer: Tracer | None = None
         self.credentials: Credentials | None = None
-        self.handshakes = HandshakeLimiter()
         self.slice_queue = asyncio.Lock()
         self.audit: AuditLog | None = None
         self.access_version = 0
@@ -121,7 +121,9 @@ class DataServer:
         self.memory = MemoryBudget(
             self.loop, config.queued_bytes_max, config.idle_timeout_ms / 1000
         )
-        self.steady_s: Callable[[], float] = self.loop.time
+        self.scheduler = FairScheduler(self.loop, self.loop.time)
+        self.scheduler.after_turn = self._after_turn
+        self.handshakes = HandshakeLimiter(self.scheduler)
         self.busy_poll = BusyPoll(self.loop.call_soon, perf_counter_ns, 0)
         self.coalescing = RequestCoalescer(self.loop)
         self._backlog = min(_BACKLOG_MAX, max(1, descriptors // 4))  # also the accept batch size
@@ -132,6 +134,19 @@ class DataServer:
         self._progress_tick = 0  # when a frame that is being read last restarted its timeout
         self._task_counts: Counter[Connection] = Counter()
         self._closed_with_tasks: set[Connection] = set()  # closed, but still counted by `admission`
+
+    @property
+    def steady_s(self) -> Callable[[], float]:
+        """A clock that advances even while the event loop is blocked."""
+        return self.scheduler.steady_s
+
+    @steady_s.setter
+    def steady_s(self, clock: Callable[[], float]) -> None:
+        self.scheduler.steady_s = clock
+
+    def _after_turn(self) -> None:
+        self.flush_dirty()
+        self.after_read()
 
     def enable_busy_poll(self) -> None:
         """Busy-poll after requests from now on, if configured and there are several cores."""
@@ -495,7 +510,7 @@ class DataServer:
         return list(islice(frames, 1 + sum(each <= budget_bytes // 8 for each in totals)))
 
     def decoding_started(self, size_bytes: int) -> None:
-        """Account for a frame that waits for the worker thread; `decoding_ended` has to follow."""
+        """Account for a frame that waits for a turn or a thread; `decoding_ended` must follow."""
         self._decoding_bytes += size_bytes
         self.held_bytes += size_bytes
         if self.held_bytes > self.memory.request_bytes_max:

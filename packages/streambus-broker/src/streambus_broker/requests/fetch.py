@@ -35,8 +35,8 @@ from streambus_broker.network.connection import response_frame
 from streambus_broker.network.duplicate_entries import check_duplicate_partitions
 from streambus_broker.partitions.consumer_sessions import NO_REPLICA
 from streambus_broker.partitions.replica_selector import InSyncReplica, closest_replica
+from streambus_broker.requests.backlog_pacing import BacklogPacer
 from streambus_broker.requests.fast_path import cache_fetch
-from streambus_broker.requests.fetch_turns import FetchScheduler
 from streambus_broker.requests.native_session import fetch_in_session
 from streambus_broker.requests.session_fetch import PendingFetch, SessionFetch
 from streambus_protocol import (
@@ -92,7 +92,7 @@ class FetchApi:
         self.record_bytes = self.delayed_count = self.redirects = 0
         self.follower_reads = self.follower_read_bytes = self.follower_refusals = 0
         self._node = node
-        self.scheduler = FetchScheduler(node)
+        self.pacer = BacklogPacer(node)
         self.bytes_max = min(
             node.config.fetch_bytes_max,
             node.server.memory.fetch_bytes_max,

@@ -16,7 +16,6 @@ Rules:
 
 from __future__ import annotations
 
-import types
 from contextlib import nullcontext
 from functools import partial
 from types import CoroutineType
@@ -35,6 +34,7 @@ from streambus_broker.network.calls import (
 )
 from streambus_broker.network.connection import ApiStats, Route
 from streambus_broker.network.peer_order import PeerOrder
+from streambus_broker.network.scheduler import time_steps
 from streambus_broker.network.starting import refusal_to_send
 from streambus_broker.requests.authorizer import Callers
 from streambus_broker.requests.meters import BYTES_IN, CHANGES, MUTATING_APIS, MUTATIONS
@@ -50,7 +50,7 @@ from streambus_protocol import (
 
 if TYPE_CHECKING:
     import asyncio
-    from collections.abc import Awaitable, Callable, Coroutine, Generator, Iterable, Mapping
+    from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping
 
     from streambus_broker.controller.state import ClusterState
     from streambus_broker.network.calls import Meter
@@ -480,22 +480,10 @@ class Pipeline:
         if meter is not None:
             meter.charge(HANDLER, perf_counter() - began_s, self._server.loop.time())
 
-    @types.coroutine
-    def _metered(self, meter: Meter, work: Coroutine[Any, Any, Any]) -> Generator[Any, Any, Any]:
+    async def _metered(self, meter: Meter, work: Coroutine[Any, Any, Any]) -> Any:
         """Await a handler, and charge the time that it runs, but not its waits, to the quota."""
-        resume: Callable[[], Any] = partial(work.send, None)
-        while True:
-            began_s = perf_counter()
-            try:
-                awaited = resume()
-            except StopIteration as done:
-                return done.value
-            finally:
-                meter.charge(HANDLER, perf_counter() - began_s, self._server.loop.time())
-            try:
-                resume = partial(work.send, (yield awaited))
-            except BaseException as error:  # noqa: BLE001 - the handler receives it
-                resume = partial(work.throw, error)
+        now_s = self._server.loop.time
+        return await time_steps(work, perf_counter, lambda s: meter.charge(HANDLER, s, now_s()))
 
     def stats_of(self, name: str) -> ApiStats:
         """The counters of a non-native API, by its name in metrics."""
@@ -545,7 +533,8 @@ class Pipeline:
             meter, row = call.meter, self._by_api.get(call.api)
             may_change = row and (row.changes or row.api is ApiKey.SCHEMAS)  # which audits itself
             with call.connection.guard_change(call.correlation_id) if may_change else nullcontext():
-                response = await (coroutine if meter is None else self._metered(meter, coroutine))
+                work = coroutine if meter is None else self._metered(meter, coroutine)
+                response = await self._server.scheduler.charged(call.connection.flow, work)
             await encode_incrementally(
                 response, call, TimeSlice(self._server, self._server.steady_s)
             )

@@ -7,7 +7,7 @@ Rules:
 - The due partitions share a response equally, in whole batches.
 - A sessionless Kafka client chooses the order itself (KIP-74). For it, the two rules above apply
   only if the broker's limit on a response is lower than the client's.
-- A fetch yields to the event loop between partitions: see `requests.fetch_turns`.
+- A fetch yields to the event loop between partitions: see `network.scheduler`.
 - A fetch shrinks, or waits, when memory is short: see `network.memory`.
 - A partition that waits for a download is idle; the end of the download makes it due.
 - A session keeps one timer across its requests. Most waits end long before their deadline.
@@ -23,7 +23,7 @@ from streambus_broker.log.fetch_minimum import FetchMinimum
 from streambus_broker.network.calls import DeferredResponse
 from streambus_broker.network.steps import Steps, run_to_completion
 from streambus_broker.partitions.consumer_sessions import NO_REPLICA
-from streambus_broker.requests.fetch_turns import backlog_slice_s
+from streambus_broker.requests.backlog_pacing import backlog_slice_s
 from streambus_protocol import ErrorCode, NamedTuple
 
 if TYPE_CHECKING:
@@ -37,7 +37,7 @@ if TYPE_CHECKING:
         FetchResult,
     )
     from streambus_broker.partitions.node import Node
-    from streambus_broker.requests.fetch_turns import FetchScheduler
+    from streambus_broker.requests.backlog_pacing import BacklogPacer
     from streambus_protocol import FetchPartition, FetchRequest
 
 _NO_ROOM = -1  # no more batches fit, not even a first batch that may exceed the size limits
@@ -74,7 +74,7 @@ class Reader(Protocol):
 
     bytes_max: int
     record_bytes: int
-    scheduler: FetchScheduler
+    pacer: BacklogPacer
     delayed_count: int
 
     def read_partition(
@@ -188,11 +188,12 @@ class PendingFetch:
 
         Then queue for another time slice, wait for more records, or return the response message.
         """
-        node, turns = self._node, self._reader.scheduler
-        stop_s = turns.begin()
+        node, turns = self._node, self._node.server.scheduler
+        flow = self._call.connection.flow
+        stop_s = turns.begin(flow)
         try:
             if not self._apply_changes() or (stop_s is None and self._session.due):
-                turns.add(self._resume)
+                turns.defer(flow, self._resume)
                 return None
             tree_reads, began_s = node.store.tree_reads, node.steady_s()
             unread = self._unread or self._start_read_pass()
@@ -213,12 +214,11 @@ class PendingFetch:
                 ):
                     self._queued_at_s = now_s
                     self._call.connection.account.charge(self, self._size_bytes)
-                    add = turns.add_backlog if is_backlog else turns.add
-                    add(self._resume)
+                    (self._reader.pacer if is_backlog else turns).defer(flow, self._resume)
                     return None
         finally:
             if stop_s is not None:
-                turns.end(stop_s)
+                turns.end()
         return self._finish()
 
     def _fit_memory(self) -> None:

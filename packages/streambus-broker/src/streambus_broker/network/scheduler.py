@@ -1,0 +1,278 @@
+"""Shares the event loop between clients: deficit round robin, with light flows first.
+
+This is the scheduler of fq_codel (RFC 8290), with the event loop's time in place of bytes. A *flow*
+is one connection's work. It runs in *turns*: for `TURN_S`, or for one step that takes longer.
+
+Rules:
+
+- A flow pays for its turns from its credit. It is *light* while it has credit, and else *heavy*.
+- A flow earns credit slowly while it is idle, and `TURN_S` for each pass through the heavy queue.
+- Each class has its own time in a loop iteration, so neither starves the other. Light flows go
+  first. Timers, tasks and socket reads run between two such rounds.
+- A flow runs at once if its class has time left and no queue. So nothing waits below saturation.
+- Exempt flows, which belong to other brokers, never queue.
+
+Time comes from an injected clock. Work takes no virtual time, so a simulation stays deterministic.
+"""
+
+from __future__ import annotations
+
+import types
+from collections import deque
+from functools import partial
+from typing import TYPE_CHECKING, Any, TypeVar
+
+if TYPE_CHECKING:
+    import asyncio
+    from collections.abc import Awaitable, Callable, Generator
+
+_ResultT = TypeVar("_ResultT")
+
+TURN_S = 0.002
+LIGHT_ROUND_S = 0.005
+"""The time of all light flows in a loop iteration; more after a long step of a heavy flow."""
+HEAVY_ROUND_S = 0.002
+"""The time of all heavy flows in a loop iteration."""
+_EXEMPT_TURN_S = 0.010
+_CREDIT_S_MAX = 2 * TURN_S
+_DEBT_S_MAX = 0.020
+_IDLE_SHARE = 0.05
+"""The credit for a second of idleness. A flow that uses a smaller share of the time stays light."""
+_TASK_S_MIN = 0.0005
+"""The least time that a round reserves for a task that it wakes."""
+
+
+class Flow:
+    """One connection's account with the scheduler.
+
+    Attributes:
+        credit_s: The time that it may still use as a light flow; negative for a debt.
+        used_s: All the time that it has used.
+        task_s: The time that its tasks have used since its last turn. The next turn probably starts
+            similar tasks, so that turn's round reserves this time.
+        idle_since_s: When it last ran.
+        is_exempt: Whether it runs without queueing.
+        waiting: The callbacks that wait for a turn, oldest first.
+    """
+
+    __slots__ = ("credit_s", "idle_since_s", "is_exempt", "task_s", "used_s", "waiting")
+
+    def __init__(self, credit_s: float = _CREDIT_S_MAX) -> None:
+        self.credit_s = credit_s
+        self.used_s = self.task_s = self.idle_since_s = 0.0
+        self.is_exempt = False
+        self.waiting: list[Callable[[], None]] = []
+
+    @property
+    def is_light(self) -> bool:
+        """Whether it is served before the flows that have used up their credit."""
+        return self.credit_s > 0
+
+    def pay(self, took_s: float, now_s: float, *, as_light: bool) -> None:
+        """Pay for some work. One pause of the process must not make a light flow heavy."""
+        self.used_s += took_s
+        self.idle_since_s = now_s
+        credit_s = self.credit_s - (TURN_S if as_light and took_s > TURN_S else took_s)
+        self.credit_s = credit_s if credit_s > -_DEBT_S_MAX else -_DEBT_S_MAX
+
+
+class _Class:
+    """The queue of the light or the heavy flows, and their time in this loop iteration."""
+
+    __slots__ = ("limit_s", "queue", "spent_s")
+
+    def __init__(self, limit_s: float) -> None:
+        self.limit_s = limit_s
+        self.spent_s = 0.0
+        self.queue: deque[Flow] = deque()
+
+
+class FairScheduler:
+    """Decides when each client's work runs.
+
+    Args:
+        loop: The event loop.
+        steady_s: A clock that advances even while the event loop is blocked.
+
+    Attributes:
+        after_turn: Called after each turn that had to wait.
+    """
+
+    def __init__(self, loop: asyncio.AbstractEventLoop, steady_s: Callable[[], float]) -> None:
+        self.steady_s = steady_s
+        self.after_turn: Callable[[], None] = lambda: None
+        self._loop = loop
+        self._light, self._heavy = _Class(LIGHT_ROUND_S), _Class(HEAVY_ROUND_S)
+        self._exempt = _Class(0.0)
+        self._turns: list[tuple[Flow, _Class, float]] = []  # nested, each with its deadline
+        self._paid_until_s = 0.0
+        self._is_scheduled = False
+        self._saturated_s = 0.0
+        self._queued_since_s: float | None = None
+
+    @property
+    def waiting_count(self) -> int:
+        """The number of flows that wait for a turn."""
+        return len(self._light.queue) + len(self._heavy.queue)
+
+    @property
+    def saturated_s(self) -> float:
+        """The total time during which any flow has waited for a turn."""
+        since_s = self._queued_since_s
+        return self._saturated_s + (0.0 if since_s is None else self.steady_s() - since_s)
+
+    def begin(self, flow: Flow) -> float | None:
+        """Begin a turn, and return its deadline; `end` has to follow. None means: use `defer`.
+
+        The caller does at least one step, even after the deadline. Turns may nest, as when an
+        append wakes a fetch; each flow then pays for its own part.
+        """
+        now_s, turns = self.steady_s(), self._turns
+        if turns:
+            self._pay(now_s)
+            if turns[-1][0] is flow:
+                turns.append(turns[-1])
+                return turns[-1][2]
+        if flow.is_exempt:
+            chosen, deadline_s = self._exempt, now_s + _EXEMPT_TURN_S
+        elif flow.waiting:
+            return None
+        else:
+            credit_s = flow.credit_s + (now_s - flow.idle_since_s) * _IDLE_SHARE
+            flow.credit_s = credit_s if credit_s < _CREDIT_S_MAX else _CREDIT_S_MAX
+            flow.idle_since_s = now_s
+            chosen, deadline_s = self._light if credit_s > 0 else self._heavy, now_s + TURN_S
+            if chosen.queue or chosen.spent_s >= chosen.limit_s:
+                return None
+        self._paid_until_s = now_s
+        turns.append((flow, chosen, deadline_s))
+        return deadline_s
+
+    def end(self) -> None:
+        """End the innermost turn."""
+        self._pay(self.steady_s())
+        self._turns.pop()
+
+    def defer(self, flow: Flow, work: Callable[[], None]) -> None:
+        """Call ``work`` in a later turn of a flow, after the flow's earlier callbacks."""
+        if flow.is_exempt:
+            self._loop.call_soon(work)
+            return
+        flow.waiting.append(work)
+        if len(flow.waiting) == 1:
+            if self._turns:
+                self._pay(self.steady_s())
+            self._enqueue(flow)
+
+    async def wait_for_turn(self, flow: Flow) -> None:
+        """Wait until a task may work for a flow; `charge` has to report its time."""
+        if self.begin(flow) is not None:
+            self.end()
+            return
+        turn: asyncio.Future[None] = self._loop.create_future()
+
+        def wake() -> None:
+            if not turn.cancelled():
+                flow.task_s = max(flow.task_s, _TASK_S_MIN)
+                turn.set_result(None)
+
+        self.defer(flow, wake)
+        await turn
+
+    def charge(self, flow: Flow, took_s: float) -> None:
+        """Charge a flow for the work of a task, which runs outside its turns."""
+        if not flow.is_exempt:
+            flow.task_s += took_s
+            self._spend(self._light if flow.is_light else self._heavy, took_s)
+            flow.pay(took_s, self.steady_s(), as_light=flow.is_light)
+
+    def charged(self, flow: Flow, work: Awaitable[_ResultT]) -> Awaitable[_ResultT]:
+        """Wrap a task's work, so that a flow pays for the time that it runs."""
+        return time_steps(work, self.steady_s, partial(self.charge, flow))
+
+    def _pay(self, now_s: float) -> None:
+        """Charge the innermost turn for the time until now."""
+        flow, chosen, _ = self._turns[-1]
+        took_s, self._paid_until_s = now_s - self._paid_until_s, now_s
+        if chosen is not self._exempt:
+            flow.pay(took_s, now_s, as_light=chosen is self._light)
+            if flow.task_s:
+                took_s, flow.task_s = took_s + min(flow.task_s, TURN_S), 0.0
+            self._spend(chosen, took_s)
+
+    def _spend(self, chosen: _Class, took_s: float) -> None:
+        # Only `_run_round` marks a new iteration, and it is too costly to follow every request.
+        chosen.spent_s += took_s
+        if chosen.spent_s > TURN_S / 2:
+            self._schedule()
+
+    def _enqueue(self, flow: Flow) -> None:
+        (self._light if flow.is_light else self._heavy).queue.append(flow)
+        if self._queued_since_s is None:
+            self._queued_since_s = self.steady_s()
+        self._schedule()
+
+    def _schedule(self) -> None:
+        if not self._is_scheduled:
+            self._is_scheduled = True
+            self._loop.call_soon(self._run_round)
+
+    def _run_round(self) -> None:
+        """Renew the time of both classes, and give turns to the flows that have waited longest."""
+        light, heavy = self._light, self._heavy
+        light.limit_s = min(max(LIGHT_ROUND_S, 2 * heavy.spent_s), _DEBT_S_MAX)
+        light.spent_s = heavy.spent_s = 0.0
+        try:
+            for chosen, count in (light, len(light.queue)), (heavy, len(heavy.queue)):
+                for _ in range(count):
+                    if chosen.spent_s >= chosen.limit_s:
+                        break
+                    self._serve_first(chosen)
+        finally:  # a failing callback must not stop the other flows
+            self._is_scheduled = False
+            if not self.waiting_count:
+                self._saturated_s, self._queued_since_s = self.saturated_s, None
+            if self.waiting_count or light.spent_s or heavy.spent_s:
+                self._schedule()
+
+    def _serve_first(self, chosen: _Class) -> None:
+        flow = chosen.queue.popleft()
+        if chosen is self._heavy:
+            flow.credit_s += TURN_S
+            if not flow.is_light:
+                chosen.queue.append(flow)
+                return
+        self._paid_until_s = self.steady_s()
+        self._turns.append((flow, chosen, self._paid_until_s + TURN_S))
+        try:
+            flow.waiting[0]()  # it stays listed meanwhile, so that `defer` does not queue the flow
+        finally:
+            self.end()
+            del flow.waiting[0]
+            if flow.waiting:
+                self._enqueue(flow)
+        self.after_turn()
+
+
+@types.coroutine
+def time_steps(
+    work: Awaitable[_ResultT], clock_s: Callable[[], float], report: Callable[[float], None]
+) -> Generator[Any, Any, _ResultT]:
+    """Await a coroutine, and report the duration of each step between two of its waits."""
+    steps = work.__await__()
+    resume: Callable[[Any], Any] = steps.send
+    received: Any = None
+    while True:
+        began_s = clock_s()
+        try:
+            awaited = resume(received)
+        except StopIteration as done:
+            result: _ResultT = done.value
+            return result
+        finally:
+            received = None  # an exception would form a reference cycle with this frame
+            report(clock_s() - began_s)
+        try:
+            resume, received = steps.send, (yield awaited)
+        except BaseException as error:  # noqa: BLE001 - the coroutine receives it
+            resume, received = steps.throw, error
