@@ -224,6 +224,7 @@ class Coordinator:
             self._heartbeats.remove(pending)
         else:
             sessions.record_heartbeat(request, now_s)
+            sessions.by_member[request.member_id].is_delayed = call.connection.is_delayed
             pending.topics = self._group(name).members[request.member_id].topics  # share the tuple
         if not sessions.is_stable:
             self._rebalance_soon(name, now_s)
@@ -638,6 +639,7 @@ class Coordinator:
         group, sessions = self._group(name), self._sessions_of(name)
         sessions.sync_members(group, now_s)
         sessions.is_stable = False  # until every change is stored
+        sessions.extend_delayed(now_s)
         expired = membership.expired_members(group, sessions, now_s)
         if expired:
             self._store_group_change(name, membership.leave(group, expired))

@@ -155,6 +155,7 @@ class Connection(asyncio.Protocol):
         "_confirmations",
         "_decoder",
         "_deferred_bytes",
+        "_held_tick",
         "_hold_count",
         "_out",
         "_partial",
@@ -237,6 +238,7 @@ class Connection(asyncio.Protocol):
         self._serving = False
         self._write_paused = False
         self._hold_count = 0
+        self._held_tick = -NEVER_TICK
         self._burst_bytes = 0
         self._swept_bytes = 0  # `_sent_bytes` at the last `has_sent_more`
         self._unflushed_s = 0.0
@@ -424,6 +426,11 @@ class Connection(asyncio.Protocol):
         """Whether the client has stopped reading its responses."""
         return self._write_paused
 
+    def is_delayed(self) -> bool:
+        """Whether the broker has just paused the connection, so that requests may be unread."""
+        was_held = self.is_held or self.server.tick - self._held_tick <= 1
+        return was_held and not self.transport.is_closing()
+
     def guard_change(self, correlation_id: int) -> AbstractContextManager[None]:
         """A context whose change starts only while this client waits for a request's response."""
         if not self.confirms_changes:
@@ -440,6 +447,7 @@ class Connection(asyncio.Protocol):
     def release_requests(self) -> None:
         """Undo `hold_requests`: serve the queued requests, then resume reading."""
         self._hold_count -= 1
+        self._held_tick = self.server.tick
         if not self.transport.is_closing():
             self._serve_backlog()
 

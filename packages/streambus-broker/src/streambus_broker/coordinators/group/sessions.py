@@ -33,8 +33,17 @@ It is at least ten times as long as the rebalance takes. If many members join at
 therefore assigned their partitions together.
 """
 
+_GRACE_STEP_S, _GRACE_S_MAX = 1.0, 120.0
 _BUSY_RANGES_MAX = 256
 """The maximum number of in-progress offset ranges (``busy_at``) kept from a heartbeat."""
+
+
+def backlog_grace_until(last_heartbeat_s: float, now_s: float) -> float:
+    """The new expiry of a member whose heartbeat may wait behind its connection's other requests.
+
+    The grace is limited, because a producer may keep the connection of a failed member busy.
+    """
+    return min(now_s + _GRACE_STEP_S, last_heartbeat_s + _GRACE_S_MAX)
 
 
 class MemberTimeouts(NamedTuple):
@@ -73,7 +82,8 @@ class MemberSession:
         busy_at: The records that the application is processing.
         timeouts: Its timeouts.
         settings: The settings of its group.
-        promised_s: The expiry under earlier settings, which the member may still rely on.
+        promised_s: The earliest expiry: under earlier settings, or with the grace for a backlog.
+        is_delayed: Returns whether this broker delays the requests on its connection.
         resolve_topics: Returns its current topics, if it subscribes by regular expression.
     """
 
@@ -82,6 +92,7 @@ class MemberSession:
         "busy_ms",
         "disconnected_s",
         "has_sent_heartbeat",
+        "is_delayed",
         "last_heartbeat_s",
         "promised_s",
         "resolve_topics",
@@ -94,6 +105,7 @@ class MemberSession:
     def __init__(self, now_s: float, settings: GroupSettings = DEFAULT_GROUP_SETTINGS) -> None:
         self.settings = settings
         self.promised_s = -math.inf
+        self.is_delayed: Callable[[], bool] = bool
         self.last_heartbeat_s = now_s
         self.has_sent_heartbeat = False
         self.sequence = -1
@@ -181,6 +193,12 @@ class GroupSessions:
                 )
         for member_id in [each for each in self.by_member if each not in group.members]:
             del self.by_member[member_id]
+
+    def extend_delayed(self, now_s: float) -> None:
+        """Keep the members whose heartbeats this broker may not have read yet."""
+        for session in self.by_member.values():
+            if session.expires_at(named=True) <= now_s and session.is_delayed():
+                session.promised_s = backlog_grace_until(session.last_heartbeat_s, now_s)
 
     def is_stale(self, heartbeat: GroupHeartbeatRequest) -> bool:
         """Whether a newer heartbeat of this member has already arrived."""

@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Self
 
 from streambus_broker.coordinators.entries import ClassicMember, ClassicValue
 from streambus_broker.coordinators.group.classic import Subscription, decode_subscription
+from streambus_broker.coordinators.group.sessions import backlog_grace_until
 from streambus_protocol import NamedTuple
 from streambus_protocol.kafka import KafkaErrorCode as Code
 
@@ -130,6 +131,8 @@ class Member:
         self.last_heartbeat_s = now_s
         self.assignment = b""
         self.sync_deadline_s = float("inf")
+        self.grace_until_s = float("-inf")
+        self.is_delayed: Callable[[], bool] = bool  # see `MemberSession`
         self.join_callback: Callable[[JoinResult], None] | None = None
         self.sync_callback: Callable[[SyncResult], None] | None = None
 
@@ -137,7 +140,7 @@ class Member:
         """When the member expires; it does not expire while it waits for a response."""
         waits = self.join_callback is not None or self.sync_callback is not None
         expires_s = min(self.last_heartbeat_s + self.join_request.session_s, self.sync_deadline_s)
-        return float("inf") if waits else expires_s
+        return float("inf") if waits else max(expires_s, self.grace_until_s)
 
 
 class ClassicGroup:
@@ -384,6 +387,9 @@ class ClassicGroup:
         self._pending_ids = {
             each: until for each, until in self._pending_ids.items() if until > now_s
         }
+        for member in self.members.values():
+            if member.expires_at() <= now_s < member.sync_deadline_s and member.is_delayed():
+                member.grace_until_s = backlog_grace_until(member.last_heartbeat_s, now_s)
         expired = [each for each, member in self.members.items() if member.expires_at() <= now_s]
         if expired:
             self._remove(expired, now_s)

@@ -253,6 +253,7 @@ class SyncGroup(DirectHandler):
             request.member_id, request.group_instance_id, request.generation_id
         ):
             return self.error_response(KafkaErrorCode(problem))
+        group.watch_connection(request.member_id, call.connection.is_delayed)
         if group.stored.members:
             return self._sync_mixed(call, group)
         classic = group.classic
@@ -321,11 +322,12 @@ class Heartbeat(DirectHandler):
 
     def serve(self, call: Any) -> Any:
         """Tell the member whether it must rejoin."""
-        del call
         request = self.request
         group = self.groups.maybe_downgrade(self.groups.get_group(request.group_id))
         member_id, generation = request.member_id, request.generation_id
         code = group.validate_classic(member_id, request.group_instance_id, generation)
+        if not code:
+            group.watch_connection(member_id, call.connection.is_delayed)
         if not code and not group.stored.members:
             code = group.classic.heartbeat(member_id, generation, self.groups.now_s)
         elif not code and mixed.must_rejoin(

@@ -118,6 +118,11 @@ class KafkaGroup(NamedTuple):
                 self.classic.members[member_id].last_heartbeat_s = now_s
         return problem
 
+    def watch_connection(self, member_id: str, is_delayed: Callable[[], bool]) -> None:
+        """Record the connection on which a valid classic member sends its heartbeats."""
+        members = self.sessions.by_member if self.stored.members else self.classic.members
+        members[member_id].is_delayed = is_delayed
+
 
 class KafkaGroups:
     """Keeps the membership and the timers of Kafka clients' groups.
