@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import copy
-import json
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
@@ -192,9 +191,7 @@ class Converter:
                 raise error
             errors[row] = str(error)
 
-        loads: Callable[[str], Any] = json.loads if self._target is None else from_json_for_cast
-        if self._exact:
-            loads = from_json
+        loads = from_json if self._target is None or self._exact else from_json_for_cast
         keys: list[Any] = [None] * len(records)
         values = keys.copy()
         marks: list[Sequence[Any]] = [()] * len(records)

@@ -5,16 +5,16 @@
 
 from __future__ import annotations
 
-import json
 from typing import TYPE_CHECKING, Any
 
 import pyarrow as pa
 import pyarrow.compute as pc
 import pyarrow.json
 
-from streambus_client._frames.shapes import EXACT_MAX, ListOf, arrow_type
-from streambus_client._frames.text import to_json
+from streambus_client._frames.shapes import ListOf, arrow_type
+from streambus_client._frames.text import from_json, to_json
 from streambus_client._typed.registry import FRAME_BYTES, MAGIC
+from streambus_client.inputs.numbers import EXACT_MAX, prints_as
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -23,9 +23,13 @@ if TYPE_CHECKING:
 
 _NESTING_MAX = 200
 """Far enough below the recursion limit that an accepted value can be formatted again."""
+_LONG_NUMBER = r"-?([0-9.]{17}|[0-9.]+[eE][-+]?[0-9]{3})"
+"""The start of each number that a double may round."""
+_FRACTION = r"^-?[0-9]+(\.[0-9]+|(\.[0-9]+)?[eE][-+]?[0-9]+)$"
+_SEPARATORS = bytes.maketrans(b",:[]{}", b"      ")
 
 
-def parse_one(data: bytes, loads: Callable[[str], Any] = json.loads) -> dict[str, Any]:
+def parse_one(data: bytes, loads: Callable[[str], Any] = from_json) -> dict[str, Any]:
     """Parse a JSON object, with or without Confluent's framing.
 
     Raises:
@@ -88,7 +92,30 @@ def parse_many(values: Sequence[bytes | None], shape: Shape) -> Any:
     if table.num_rows != len(values):
         return None
     rows = table.combine_chunks().to_batches()[0].to_struct_array()
-    return rows if _is_exact(rows, shape) else None
+    is_exact = _is_exact(rows, shape) and not (_has_floats(shape) and _has_rounded_number(data))
+    return rows if is_exact else None
+
+
+def _has_floats(shape: Shape) -> bool:
+    if isinstance(shape, dict):
+        return any(map(_has_floats, shape.values()))
+    return (
+        _has_floats(shape.item) if isinstance(shape, ListOf) else shape in ("float", "long float")
+    )
+
+
+def _has_rounded_number(data: bytes) -> bool:
+    """Whether valid JSON has a word, perhaps within a string, that a double would round."""
+    if not pc.match_substring_regex(pa.array([data]), rf"[:,\[\s]{_LONG_NUMBER}").true_count:
+        return False
+    words = pc.ascii_split_whitespace(
+        pa.array([data.translate(_SEPARATORS)], pa.string())
+    ).flatten()
+    words = words.filter(pc.and_(pc.greater(words, "-"), pc.greater(pc.binary_length(words), 4)))
+    words = words.filter(pc.match_substring_regex(words, _FRACTION))
+    words = words.filter(pc.not_equal(words, words.cast(pa.float64()).cast(pa.string())))
+    words = words.filter(pc.match_substring_regex(words, _LONG_NUMBER))
+    return not all(prints_as(float(each), each) for each in words.to_pylist())
 
 
 def _are_braced(values: Sequence[bytes | None]) -> bool:

@@ -29,7 +29,7 @@ from typing import TYPE_CHECKING, Any
 from zlib import crc32
 
 from streambus_client._frames.columns import FieldError, column_name
-from streambus_client._frames.shapes import BY_TYPE, EXACT_MAX, MIXED, TEXT, ListOf, MapOf
+from streambus_client._frames.shapes import BY_TYPE, MIXED, TEXT, ListOf, MapOf
 from streambus_client._frames.text import (
     LongNumber,
     from_json,
@@ -38,6 +38,7 @@ from streambus_client._frames.text import (
     to_json,
     to_text,
 )
+from streambus_client.inputs.numbers import EXACT_MAX
 
 if TYPE_CHECKING:
     from collections.abc import Callable

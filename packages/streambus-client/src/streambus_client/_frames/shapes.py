@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, TypeAlias
 import pyarrow as pa
 
 from streambus_client._frames.text import LongNumber, to_text
+from streambus_client.inputs.numbers import EXACT_MAX, prints_as
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -24,8 +25,6 @@ COLUMNS_MAX = 1000
 NESTED_FIELDS_MAX = 200
 """Objects with more fields become text: their names are probably data, such as ids."""
 DEPTH_MAX = 16
-EXACT_MAX = 2**53
-"""A float represents every integer below this magnitude."""
 _PRECISION = 38
 
 LISTS = (
@@ -161,7 +160,8 @@ def _scalar_shape(value: Any) -> Shape:
         return MIXED
     if kind is Decimal and value.is_finite():
         return _digits(max(value.adjusted() + 1, 0), max(-value.as_tuple().exponent, 0))
-    return "long float" if kind is LongNumber else SCALARS.get(kind, MIXED)
+    is_float = kind is LongNumber and prints_as(float(value.text), value.text)
+    return "long float" if is_float else SCALARS.get(kind, MIXED)
 
 
 def _digits(whole: int, scale: int) -> Shape:

@@ -11,11 +11,10 @@ from typing import Any
 from uuid import UUID
 
 from streambus_client.inputs import exact_json
+from streambus_client.inputs.numbers import DOUBLE_DIGITS
 
 SECOND_NS = 10**9
 DAY_NS = 86_400 * SECOND_NS
-_FLOAT_DIGITS = 15
-"""A float keeps every decimal number with this many digits."""
 _INTERVAL = re.compile(
     r"(-)?P(?=.*\d)(?:(-?\d+)M)?(?:(-?\d+)D)?"
     r"(?:T(?:(-?\d+)H)?(?:(-?\d+)M)?(?:(-?\d+)(?:\.(\d{1,9}))?S)?)?"
@@ -58,7 +57,7 @@ def to_json(value: Any) -> str:
 def parse_number(text: str) -> float | LongNumber:
     """Parse a JSON number that has a fraction or an exponent."""
     number = float(text)
-    if (len(text) <= _FLOAT_DIGITS and 1e-300 < abs(number) < 1e300) or repr(number) == text:
+    if (len(text) <= DOUBLE_DIGITS and 1e-300 < abs(number) < 1e300) or repr(number) == text:
         return number
     try:
         return number if Decimal(repr(number)) == Decimal(text) else LongNumber(text)
@@ -67,7 +66,7 @@ def parse_number(text: str) -> float | LongNumber:
 
 
 def _keep_long(text: str) -> float | LongNumber:
-    return LongNumber(text) if len(text) > _FLOAT_DIGITS else parse_number(text)
+    return LongNumber(text) if len(text) > DOUBLE_DIGITS else parse_number(text)
 
 
 from_json = json.JSONDecoder(parse_float=parse_number).decode

@@ -10,6 +10,7 @@ result as the canonical form. Ambiguous or invalid input raises
 - ``text``: encodings and line ends; files with one secret.
 - ``documents``: JSON, JSON lines and TOML.
 - ``exact_json``: JSON numbers with all their digits.
+- ``numbers``: which JSON numbers a double holds.
 - ``records``: records as JSON objects.
 - ``pem``: certificates and keys.
 - ``quantities``: integers, durations and sizes.
