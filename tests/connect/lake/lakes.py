@@ -45,7 +45,8 @@ def delta_rows(path):
 
 
 class Lake:
-    def __init__(self, folder, kind, **settings):
+    def __init__(self, folder, kind, admin=None, **settings):
+        self._admin = admin
         self.kind, self.root, self.file = kind, folder / "lake", folder / "out.toml"
         settings = KINDS[kind] | {"topics": ["t"], "flush_ms": 50} | settings
         self.file.write_text(tomli_w.dumps({"sinks": {"out": settings}}), encoding="utf-8")
@@ -53,7 +54,9 @@ class Lake:
 
     def sink(self):
         """A new instance. Plain JSON needs no registry, and so no broker."""
-        return self._connector.plugin(self._connector.settings, self._connector.context(None))
+        return self._connector.plugin(
+            self._connector.settings, self._connector.context(self._admin)
+        )
 
     def write(self, *values, partition=0, **columns):
         """Write as a new owner of the partition."""

@@ -278,6 +278,29 @@ def test_generated_partition_column_is_computed(lake, tmp_path, is_nullable):
     assert [each["twice"] for each in lake.rows()] == [10, 4, 6, 8]
 
 
+def test_new_table_is_partitioned_by_the_records_date(tmp_path):
+    with pytest.raises(ConfigError, match="'day', which is absent"):
+        Lake(tmp_path, "delta", partition_by=["day"]).write({"id": 0})
+    lake = Lake(tmp_path, "delta", metadata=["date"], partition_by=["_date"])
+    lake.write(None)
+    lake.write(*ids(2), times_ms=[0, 86_400_000])
+    assert [str(each["_date"]) for each in lake.rows()] == ["1970-01-01", "1970-01-02"]
+    assert (lake.root / "t/_date=1970-01-02").is_dir()
+    with pytest.raises(ConfigError, match="differs from the table"):
+        Lake(tmp_path, "delta", partition_by=["id"]).write({"id": 2})
+
+
+def test_cached_positions_follow_other_writers_and_a_restore(tmp_path):
+    lake, other = Lake(tmp_path, "delta"), WHERE._replace(partition=1)
+    sink = lake.sink()
+    for offset in (1, 2):
+        lake.write({"id": 0})
+        assert sink.positions([WHERE, other])[WHERE].offset == offset
+    (lake.root / f"t/_delta_log/{2:020}.json").unlink()
+    lake.write({"id": 0}, partition=1)
+    assert [each.offset for each in sink.positions([WHERE, other]).values()] == [1, 1]
+
+
 def test_renamed_sink_stops_before_it_repeats_rows(pipeline, tmp_path):
     lake = Lake(tmp_path, "delta")
     pipeline.produce("t", encode(ids(3)))

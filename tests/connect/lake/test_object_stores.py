@@ -64,6 +64,17 @@ def test_lost_requests_and_responses_leave_each_record_once(proxy, tmp_path, kin
     assert read(proxy, kind) == ids(5)
 
 
+def test_requests_of_a_flush_do_not_grow_with_partitions_times_commits(proxy, tmp_path, kind):
+    sink, old, counts = Lake(tmp_path, kind, path=proxy.url + "/{topic}").sink(), {}, []
+    for offset in range(4):
+        requests = []
+        proxy.choose = lambda seen=requests: seen.append(1) or ""
+        batches = [batch(ids(1), offset, partition=each) for each in range(4)]
+        sink.write(batches, old, old := positions_after(batches))
+        counts.append(len(requests))
+    assert counts[3] - counts[2] <= 3, counts
+
+
 def test_store_that_ignores_create_if_absent_is_refused(proxy, tmp_path, kind):
     proxy.choose = lambda: "condition ignored"
     with pytest.raises(FatalError, match="ignores create-if-absent"):

@@ -7,7 +7,7 @@ from math import inf, nan
 import duckdb
 import pyarrow as pa
 import pytest
-from deltalake import DeltaTable
+from deltalake import DeltaTable, write_deltalake
 from deltalake.exceptions import CommitFailedError
 
 from streambus_client import Avro, Topic
@@ -73,7 +73,8 @@ def test_stray_fraction_does_not_make_large_integers_invalid(tmp_path, kind):
 @pytest.mark.parametrize(("stored", "append_only"), [(2**53 + 1, "false"), (1, "true")])
 def test_impossible_rewrite_leaves_no_files(tmp_path, stored, append_only):
     lake = Lake(tmp_path, "delta")
-    lake.write({"a": [stored]})
+    schema = pa.schema([marked("a", pa.list_(pa.int64()), Mark.INFERRED)])  # as 0.8.0 wrote it
+    write_deltalake(lake.root / "t", pa.table([[[stored]]], schema=schema))
     DeltaTable(lake.root / "t").alter.set_table_properties({"delta.appendOnly": append_only})
     files = lake.files()
     with pytest.raises(InvalidRecordError, match="must widen"):

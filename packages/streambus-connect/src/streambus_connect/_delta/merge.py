@@ -2,18 +2,27 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 import pyarrow as pa
 import pyarrow.compute as pc
 from deltalake import QueryBuilder
 
+from streambus_connect._lake.scalars import is_from_schema
 from streambus_connect._lake.tables import to_tables
 from streambus_connect._rows.changes import Change, Effect, merge, refuse
-from streambus_connect.errors import InvalidRecordError
+from streambus_connect.errors import ConfigError, InvalidRecordError
 
 if TYPE_CHECKING:
     from deltalake import CommitProperties, DeltaTable
+
+    from streambus_client import RecordColumns
+    from streambus_connect._lake.columns import Rules
+
+_VALUES_MAX = 2_000_000
+"""A decoded value takes about 100 bytes, and a merge decodes all its changes at once."""
+_ENVELOPE_VALUES = 20
 
 
 def is_generated(field: Any) -> bool:
@@ -21,8 +30,35 @@ def is_generated(field: Any) -> bool:
     return b"delta.generationExpression" in (field.metadata or ())
 
 
+def _value_count(payload: bytes) -> int:
+    """An estimate, without the inline schema and the metadata, which decoding skips."""
+    if not payload[0]:
+        return len(payload) // 2
+    start = payload.find(b'"payload":') + 1 if payload.startswith(b'{"schema":') else 0
+    count = payload.count
+    return max(count(b",", start) + count(b"{", start) + count(b"[", start) - _ENVELOPE_VALUES, 8)
+
+
+def limit_values(batches: list[RecordColumns]) -> None:
+    """Have the runtime split a write whose decoded changes would take too much memory."""
+    payloads = [value for each in batches for value in each.values if value]
+    if payloads[1:] and sum(map(_value_count, payloads)) > _VALUES_MAX:
+        raise InvalidRecordError("the changes have too many values for one commit")
+
+
+def _key_field(field: Any, rules: Rules) -> Any:
+    """A stored key cannot become text, whose spelling is unknown. So a time begins as text."""
+    if (stored := rules.stored.get((field.name,))) is None:
+        is_time = is_from_schema(field) and pa.types.is_temporal(field.type)
+        return field.with_type(pa.string()) if is_time else field
+    if field.type == pa.string() != stored.type and not pa.types.is_integer(stored.type):
+        problem = f"cannot change the key column {field.name} to text"
+        raise ConfigError("columns", f"{problem}; remove the entry, or rewrite the table")
+    return field
+
+
 def reduce_changes(
-    changes: list[Change], key: tuple[str, ...], schema: Any
+    changes: list[Change], key: tuple[str, ...], schema: Any, rules: Rules
 ) -> tuple[Any, list[Effect]]:
     """Return a table with a row for each effect. Rows without effects are only appended.
 
@@ -39,15 +75,17 @@ def reduce_changes(
     if not key:
         reason = 'the change has no key; name unique columns, as in key = ["id"]'
         refuse({each.origin: reason for each in changes if each.op not in ("c", "r")})
-        return to_tables([written], list, schema)[1][0], []
-    effects = merge(changes, key)
+        return to_tables([written], list, schema, rules)[1][0], []
+    effects, rules = merge(changes, key), replace(rules, key=key)
+    schema = [_key_field(each, rules) if each.name in key else each for each in schema]
     schema = [each.with_nullable(True) for each in schema]  # a delete has only its key
     try:
         _, [rows] = to_tables(
-            [[(each.origin, each.row or each.key) for each in effects]], list, schema
+            [[(each.origin, each.row or each.key) for each in effects]], list, schema, rules
         )
-    except InvalidRecordError:
-        to_tables([written], list, schema)  # the value may stem from a key's earlier change
+    except InvalidRecordError as error:
+        if error.records:  # the value may stem from a key's earlier change
+            to_tables([written], list, schema, rules)
         raise
     if any(name.startswith("__delta_rs_") for name in rows.column_names[len(schema) :]):
         raise InvalidRecordError("the library reserves names that begin with __delta_rs_")

@@ -3,17 +3,25 @@
 from __future__ import annotations
 
 import json
+import math
 from concurrent.futures import ThreadPoolExecutor
-from typing import Any
+from datetime import date, datetime
+from decimal import Decimal
+from typing import TYPE_CHECKING, Any
 
 import pyarrow as pa
 from deltalake import CommitProperties, DeltaTable, write_deltalake
 
-from streambus_connect._lake.columns import MisfitError, to_column
+from streambus_connect._lake.columns import Converter, MisfitError, Rules
 from streambus_connect._lake.scalars import NOT_FINITE, Mark, mark_of
 from streambus_connect._rows.changes import Change, to_json
 from streambus_connect._rows.reader import from_json
 from streambus_connect.errors import InvalidRecordError
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+_SLICE_BYTES = 4 * 1024 * 1024
 
 
 def _original(value: Any, field: Any) -> Any:
@@ -22,8 +30,17 @@ def _original(value: Any, field: Any) -> Any:
         return {each.name: _original(value[each.name], each) for each in field.type}
     if isinstance(value, list) and pa.types.is_list(field.type):
         return [_original(each, field.type.value_field) for each in value]
+    if isinstance(value, list) and pa.types.is_map(field.type):
+        return {key: _original(each, field.type.item_field) for key, each in value}
     if isinstance(value, float) and (text := json.dumps(value)) in NOT_FINITE:
         return text
+    if isinstance(value, date):  # as the PostgreSQL source spells it
+        text = value.isoformat()
+        if isinstance(value, datetime) and value.tzinfo:
+            return value.isoformat(timespec="microseconds").replace("+00:00", "Z")
+        return (text.rstrip("0") if "." in text else text) + "Z"
+    if isinstance(value, Decimal) and field.type != pa.decimal128(38, 0):
+        return f"{value:f}"
     is_json = isinstance(value, str) and mark_of(field) == Mark.JSON
     return from_json(value if is_json else to_json(value))
 
@@ -35,10 +52,17 @@ def _widen(batch: Any, stored: Any, field: Any) -> Any:
     if old.equals(field, check_metadata=True) or not (mark_of(field) or field.type.num_fields):
         return array.cast(field.type)
     values = [_original(each, old) for each in array.to_pylist()]
-    widened, array = to_column(values, field, (field.name,))
+    widened, array = Converter(Rules(), field.type, math.inf).column(values, field, (field.name,))
     if widened != field:
         raise MisfitError((field.name,), f"needs the type {widened.type}")
     return array
+
+
+def _slices(delta: DeltaTable) -> Iterator[Any]:
+    """Read a table in parts that stay small as Python values."""
+    for batch in map(pa.record_batch, delta.scan()):
+        step = max(len(batch) * _SLICE_BYTES // max(batch.nbytes, 1), 1)
+        yield from (batch.slice(start, step) for start in range(0, len(batch), step))
 
 
 def with_converted_columns(schema: Any, changes: list[Change]) -> Any:
@@ -64,15 +88,22 @@ def rewrite(delta: DeltaTable, schema: Any, names: list[str], properties: Commit
         raise InvalidRecordError(f"the column {names[0]} must widen, but the table is append-only")
     stored = pa.schema(delta.schema().to_arrow())
     try:
-        for batch in map(pa.record_batch, delta.scan()):
+        for batch in _slices(delta):
             for name in names:
                 _widen(batch, stored, schema.field(name))
     except MisfitError as error:
         raise InvalidRecordError(f"a column must widen, but in a stored row {error}") from None
     batches = (
         pa.record_batch([_widen(batch, stored, each) for each in schema], schema=schema)
-        for batch in map(pa.record_batch, delta.scan())
+        for batch in _slices(delta)
     )
+    overwrite(delta, schema, batches, properties)
+
+
+def overwrite(
+    delta: DeltaTable, schema: Any, batches: Iterator[Any], properties: CommitProperties
+) -> None:
+    """Replace a table's columns and rows in one commit. The batches may read that table."""
     with ThreadPoolExecutor(1) as pool:  # the library cannot read on a thread that is writing
         source = iter(lambda: pool.submit(next, batches, None).result(), None)
         write_deltalake(

@@ -12,7 +12,7 @@ import pyarrow as pa
 from deltalake.exceptions import CommitFailedError, DeltaError
 
 from streambus_connect._delta.matching import comparable
-from streambus_connect._delta.merge import is_generated, reduce_changes
+from streambus_connect._delta.merge import is_generated, limit_values, reduce_changes
 from streambus_connect._delta.rewrite import with_converted_columns
 from streambus_connect._delta.table import Table
 from streambus_connect._lake.settings import DeltaSettings  # noqa: TC001 - the runtime reads it
@@ -39,6 +39,7 @@ class DeltaSink(LakeSink, TableSink):
 
     settings: DeltaSettings
     rows_max = 200_000  # each call scans the table
+    _is_rewritable = True
 
     def __init__(self, settings: DeltaSettings, context: Context) -> None:
         super().__init__(settings, context)
@@ -48,7 +49,7 @@ class DeltaSink(LakeSink, TableSink):
         self._tables: dict[str, Table] = {}
         self._periods: dict[str, int] = {}
         if settings.mode == "cdc":
-            self.record_order, self.is_copy = "source", True
+            self.record_order, self.is_copy, self._unwraps = "source", True, True
 
     def _period(self) -> int:
         """Compaction follows the wall clock, so that restarts do not postpone it."""
@@ -59,7 +60,7 @@ class DeltaSink(LakeSink, TableSink):
         """Yield a topic's table, and translate the library's errors."""
         if topic not in self._tables:
             store = self._open(self.settings.path.format(topic=topic))
-            self._tables[topic] = Table(store, self.context.name)
+            self._tables[topic] = Table(store, self.context.name, self.settings.partition_by)
             self._periods[topic] = self._period()
         table = self._tables[topic]
         try:
@@ -154,26 +155,21 @@ class DeltaSink(LakeSink, TableSink):
     def _rehearse(self, topic: str, batches: list[RecordColumns]) -> None:
         self._open(self.settings.path.format(topic=topic)).check()
         with self._table(topic) as table:
-            self._convert(table, batches)
+            table.check_partitioning(self._convert(table, batches)[0])
 
     def _convert(self, table: Table, batches: list[RecordColumns]) -> tuple[Any, list[Effect]]:
-        stored, chunks = table.schema(), chunks_of(batches)
-        schema = self._with_declared(
-            [x.with_nullable(x.nullable or is_generated(x)) for x in stored]
-        )
-        for old, new in zip(stored, schema, strict=False):
-            if (old.name, old.type) != (new.name, new.type):
-                problem = f"differs from the table, where {old.name} is {old.type}"
-                raise ConfigError("columns", f"{problem}; remove the entry, or rewrite the table")
+        stored = [x.with_nullable(x.nullable or is_generated(x)) for x in table.schema()]
+        (schema, rules), chunks = self._columns(stored, batches), chunks_of(batches)
         if self.settings.mode == "append":
             schema, tables = to_tables(
-                chunks, self._rows, schema, values_are_rows=self._values_are_rows
+                chunks, self._rows, schema, rules, values_are_rows=self._values_are_rows
             )
             return pa.concat_tables(tables or [schema.empty_table()]), []
+        limit_values(batches)
         key = self.settings.key
         changes = [
             change
             for chunk in chunks
             for change in self._reader.changes(chunk, envelopes=True, key=key or None)
         ]
-        return reduce_changes(changes, key, with_converted_columns(schema, changes))
+        return reduce_changes(changes, key, with_converted_columns(schema, changes), rules)

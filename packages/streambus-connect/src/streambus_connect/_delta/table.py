@@ -21,8 +21,10 @@ from streambus_connect._delta.durability import diagnose_log, sync_commits
 from streambus_connect._delta.matching import count_keys, count_rows, delete_equal
 from streambus_connect._delta.merge import is_generated, merge_into
 from streambus_connect._delta.rewrite import rewrite
+from streambus_connect._delta.transactions import Transactions
 from streambus_connect._failure_points import failure_points
-from streambus_connect._lake.columns import retyped
+from streambus_connect._lake.evolution import retyped
+from streambus_connect._lake.scalars import Mark, mark_of
 from streambus_connect._lake.store import Bucket, Folder
 from streambus_connect._plugin import Position, Positions
 from streambus_connect.errors import ConfigError, ConflictError, FatalError, InvalidRecordError
@@ -52,11 +54,14 @@ def _check_partitions(name: str, values: Any) -> None:
 class Table:
     """A snapshot of a table, which may not exist yet."""
 
-    def __init__(self, store: Folder | Bucket, sink: str) -> None:
+    def __init__(
+        self, store: Folder | Bucket, sink: str, partition_by: tuple[str, ...] = ()
+    ) -> None:
         if {"%", "\\"}.intersection(str(store.root)):
             raise ConfigError("path", "has % or \\, which the library misreads; use another folder")
         self.store = store
-        self._sink = sink
+        self._sink, self._partition_by = sink, list(partition_by)
+        self._transactions = Transactions(store)
         self._delta: DeltaTable | None = None
         self._synced: int | None = None
         # A table needs a column. Until the first row, only the group's offsets persist.
@@ -70,11 +75,13 @@ class Table:
         try:
             self._delta = DeltaTable(self.store.root, storage_options=self._options())
         except TableNotFoundError:
-            self._delta = None
+            self._delta, self._transactions = None, Transactions(self.store)
         except DeltaError:
             if isinstance(self.store, Folder):
                 diagnose_log(self.store.root)
             raise
+        else:
+            self._transactions.advance(self._delta.version())
 
     def schema(self) -> Any:
         """The columns, as an Arrow schema."""
@@ -87,7 +94,9 @@ class Table:
     def position(self, where: TopicPartition, sink: str = "") -> Position | None:
         """A partition's position in the snapshot, for this sink or a named one."""
         if self._delta is not None:
-            offset, fingerprint = map(self._delta.transaction_version, self._ids(where, sink))
+            offset, fingerprint = (
+                self._transactions.version(self._delta, each) for each in self._ids(where, sink)
+            )
             if offset is not None:
                 return Position(offset, fingerprint or 0)
         return self._unstored.get(where)
@@ -101,13 +110,32 @@ class Table:
             found.update(re.findall(r'"appId":"streambus/1/([^/"]+)/', commit))
         return found - {self._sink}
 
+    def check_partitioning(self, rows: Any) -> None:
+        """Raise `ConfigError` if ``partition_by`` does not suit the table, or its first rows."""
+        if self._delta is not None:
+            if self._partition_by not in ([], found := self._delta.metadata().partition_columns):
+                problem = f"differs from the table, which is partitioned by {found}"
+                raise ConfigError("partition_by", f"{problem}; remove it, or rewrite the table")
+        elif len(rows) and self._partition_by:
+            usable = {
+                x.name for x in rows.schema if not x.type.num_fields and x.type != pa.binary()
+            }
+            for name in set(self._partition_by) - usable:
+                problem = f"has {name!r}, which is absent, nested or binary"
+                raise ConfigError(
+                    "partition_by", f"{problem}; correct it, or declare it in columns"
+                )
+            if rows.num_columns <= len(self._partition_by):
+                raise ConfigError("partition_by", "has every column; remove one")
+
     def write(self, rows: Any, effects: list[Effect], positions: Positions) -> list[Effect]:
         """Commit rows and positions, or raise `CommitFailedError` if the snapshot is outdated.
 
         Returns:
             The partial effects that had no row to update.
         """
-        if self._delta is None and not rows.num_columns:
+        self.check_partitioning(rows)
+        if self._delta is None and not (len(rows) if self._partition_by else rows.num_columns):
             self._unstored |= positions
             return []
         self.store.prepare()
@@ -164,14 +192,25 @@ class Table:
         if self._delta is None:
             try:
                 DeltaTable.create(
-                    self.store.root, schema, storage_options=self._options(), commit_properties=once
+                    self.store.root,
+                    schema,
+                    partition_by=self._partition_by,
+                    storage_options=self._options(),
+                    commit_properties=once,
                 )
             except DeltaError as error:
                 if "already exists" in str(error):
                     raise CommitFailedError("another writer has created the table") from None
                 raise
             self._delta = DeltaTable(self.store.root, 0, self._options())
-        elif names := retyped(self.schema(), schema):
+            return self._delta
+        for field in map(schema.field, retyped(self.schema(), schema)):
+            is_same = field.type == stored[field.name] and not field.type.num_fields
+            if is_same and mark_of(field) != Mark.JSON:  # no stored value changes
+                marks = {x.decode(): y.decode() for x, y in field.metadata.items()}
+                marks = {x: y for x, y in marks.items() if x.startswith("streambus.")}
+                self._delta.alter.set_column_metadata(field.name, marks, commit_properties=once)
+        if names := retyped(self.schema(), schema):
             required = {each.name for each in self.schema() if not each.nullable}
             schema = pa.schema(each.with_nullable(each.name not in required) for each in schema)
             rewrite(self._delta, schema, names, once)

@@ -21,9 +21,10 @@ import pyarrow.parquet as pq
 
 from streambus_client import RecordColumns
 from streambus_connect._files.log import Log
-from streambus_connect._lake.columns import retyped
+from streambus_connect._lake.evolution import dotted, retyped, walk
+from streambus_connect._lake.scalars import EPOCH, source_of
 from streambus_connect._lake.settings import FilesSettings  # noqa: TC001 - the runtime reads it
-from streambus_connect._lake.sink import EPOCH, LakeSink, chunks_of
+from streambus_connect._lake.sink import LakeSink, chunks_of
 from streambus_connect._lake.store import STATE, Bucket, Folder
 from streambus_connect._lake.tables import to_tables
 from streambus_connect._plugin import Context, Position, Positions
@@ -148,12 +149,9 @@ class FilesSink(LakeSink):
             if log.number:
                 generation, encoded = log.head.value
                 stored = pa.ipc.read_schema(pa.py_buffer(b64decode(encoded)))
+            schema, rules = self._columns(stored, [each for chunk in chunks for each in chunk])
             schema, tables = to_tables(
-                chunks,
-                self._rows,
-                self._with_declared(stored),
-                values_are_rows=self._values_are_rows,
-                has_null_type=True,
+                chunks, self._rows, schema, rules, values_are_rows=self._values_are_rows
             )
             with suppress(ConflictError):
                 if not (is_rehearsal or schema.equals(stored, check_metadata=True)):
@@ -163,6 +161,12 @@ class FilesSink(LakeSink):
                             f"the type of {names} in {topic} has changed; read the files with"
                             " the newest schema, in DuckDB with union_by_name=true"
                         )
+                    for path, field in walk(pa.struct(list(schema))):
+                        if path not in rules.stored and source_of(field) != field.name:
+                            self.context.warn(
+                                f"earlier files of {topic} have another type for"
+                                f" {source_of(field)}, so its values continue in {dotted(path)}"
+                            )
                     log.commit([generation, schema.serialize().to_pybytes()])
                 elif not is_rehearsal:
                     log.sync()

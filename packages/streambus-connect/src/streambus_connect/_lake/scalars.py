@@ -5,19 +5,28 @@ from __future__ import annotations
 import re
 import struct
 from base64 import b64decode
-from datetime import date, datetime
-from decimal import Context, Decimal, Inexact, InvalidOperation
+from contextlib import suppress
+from datetime import UTC, date, datetime, timedelta
+from decimal import ROUND_FLOOR, Context, Decimal, Inexact, InvalidOperation
 from enum import StrEnum
 from functools import partial
+from types import NoneType
 from typing import Any
 
 import msgspec
 import pyarrow as pa
 
+from streambus_client.inputs.numbers import DOUBLE_DIGITS, prints_as
+from streambus_connect._rows.changes import to_json
 from streambus_connect.errors import ConfigError
 
 NATIVE = {pa.string(): str, pa.bool_(): bool, pa.int64(): int}
-_MARK_KEY = b"streambus.type"
+EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
+_MARK_KEY, _ORIGIN_KEY = b"streambus.type", b"streambus.origin"
+_SOURCE_KEY, _UNIT_KEY = b"streambus.field", b"streambus.unit"
+_MICROSECOND_DIGITS = {b"s": 6, b"ms": 3, b"us": 0, b"ns": -3}
+_FLOOR = Context(rounding=ROUND_FLOOR)
+_NANOSECONDS = re.compile(r"(?<=\.\d{6})\d+")
 _TYPES = {
     "string": pa.string(),
     "long": pa.int64(),
@@ -30,16 +39,17 @@ _TYPES = {
     "timestamp_ntz": pa.timestamp("us"),
 }
 NOT_FINITE = ("NaN", "Infinity", "-Infinity")
-_DOUBLE_DIGITS = 15
 _NUMBER = re.compile(r"-?[0-9]+(\.[0-9]+)?([eE][-+]?[0-9]+)?")
 _TIMESTAMP = re.compile(r"[\d-]{10}[T ]\d\d:\d\d(:\d\d(\.\d{1,6}0*)?)?(Z|[-+][\d:]+)?")
 
 
 class Mark(StrEnum):
-    """Stored in a field's metadata. A field without one has a type that the user chose."""
+    """Stored in a field's metadata. A field without one has a type that a user or schema chose."""
 
     JSON = "json"
     """The field holds any value as JSON text."""
+    TEXT = "text"
+    """The field holds strings unchanged, and other values as JSON text."""
     INFERRED = "inferred"
     """The type may widen."""
     INTEGRAL = "integral"
@@ -58,18 +68,62 @@ def mark_of(field: Any) -> str | None:
     return (field.metadata or {}).get(_MARK_KEY, b"").decode() or None
 
 
+def from_schema(field: Any) -> Any:
+    """Note that a writer's schema has chosen a field's type."""
+    return field.with_metadata((field.metadata or {}) | {_ORIGIN_KEY: b"schema"})
+
+
+def is_from_schema(field: Any) -> bool:
+    """Whether a writer's schema has chosen a field's type."""
+    return _ORIGIN_KEY in (field.metadata or ())
+
+
+def moved(field: Any, name: str) -> Any:
+    """A column of this name for a field's values."""
+    if name == field.name:
+        return field
+    return field.with_name(name).with_metadata((field.metadata or {}) | {_SOURCE_KEY: field.name})
+
+
+def source_of(field: Any) -> str:
+    """The name that a column's values have in records."""
+    return str((field.metadata or {}).get(_SOURCE_KEY, b"").decode() or field.name)
+
+
 def declared_field(name: str, kind: str) -> Any:
     """The field for an entry of the setting ``columns``. The types have Delta's names."""
-    if kind == "json":
-        return marked(name, pa.string(), Mark.JSON)
+    if kind in (Mark.JSON, Mark.TEXT):
+        return marked(name, pa.string(), Mark(kind))
+    if match := re.fullmatch(r"timestamp\(([mun]?s)\)", kind):
+        return pa.field(name, _TYPES["timestamp"], metadata={_UNIT_KEY: match[1]})
     if match := re.fullmatch(r"decimal\(([1-9]\d?), ?(\d+)\)", kind):
         precision, scale = map(int, match.groups())
         if scale <= precision <= 38:
             return pa.field(name, pa.decimal128(precision, scale))
     if kind not in _TYPES:
-        choices = f"{', '.join(_TYPES)}, json, or decimal(P,S) with up to 38 digits"
+        others = "timestamp(s|ms|us|ns), text, json, or decimal(P,S) with up to 38 digits"
+        choices = f"{', '.join(_TYPES)}, {others}"
         raise ConfigError("columns", f"has the type {kind!r}; use {choices}")
     return pa.field(name, _TYPES[kind])
+
+
+def encoded(values: list[Any], field: Any) -> list[Any]:
+    """Convert values to text, if the field's type asks for that."""
+    if (mark := mark_of(field)) in (Mark.JSON, Mark.TEXT):
+        kept = (NoneType, str) if mark == Mark.TEXT else (NoneType,)
+        return [each if type(each) in kept else to_json(each).decode() for each in values]
+    if unit := (field.metadata or {}).get(_UNIT_KEY):
+        return [_instant(_MICROSECOND_DIGITS[unit], each) for each in values]
+    return values
+
+
+def _instant(digits: int, value: Any) -> Any:
+    """Cut a time to microseconds. Other values stay, and are refused later."""
+    if type(value) in (int, Decimal) or (type(value) is str and _NUMBER.fullmatch(value)):
+        with suppress(ArithmeticError):
+            count = _FLOOR.quantize(_FLOOR.scaleb(Decimal(value), digits), 1)
+            return (EPOCH + timedelta(microseconds=int(count))).isoformat()
+    return _NANOSECONDS.sub("", value) if type(value) is str else value
 
 
 def _require(condition: object) -> None:
@@ -90,14 +144,10 @@ def _float(is_double: bool, value: Any) -> float:
     number = float(text := str(value))
     if type(value) is str:
         _require(value in NOT_FINITE)
-    elif not is_double or len(text) > _DOUBLE_DIGITS or "E" in text:
+    elif not is_double or len(text) > DOUBLE_DIGITS or "E" in text:
         if not is_double:
             [number] = struct.unpack("f", struct.pack("f", number))
-        if type(value) is int:
-            _require(number == value)
-        elif Decimal(repr(number)) != value:
-            digits = len(bytes(value.as_tuple().digits).rstrip(b"\0"))
-            _require(Decimal(f"{number:.{digits}g}") == value)
+        _require(number == value if type(value) is int else prints_as(number, text))
     return number
 
 
@@ -105,7 +155,7 @@ def plain_doubles(texts: tuple[msgspec.Raw, ...]) -> list[float | None] | None:
     """Decode JSON numbers at once, if all are short or print as they were written."""
     text = msgspec.json.encode(texts)
     numbers = msgspec.json.decode(text, type=list[float | None])
-    is_short = max(map(len, texts)) <= _DOUBLE_DIGITS and b"e" not in text.lower()
+    is_short = max(map(len, texts)) <= DOUBLE_DIGITS and b"e" not in text.lower()
     return numbers if is_short or msgspec.json.encode(numbers) == text else None
 
 

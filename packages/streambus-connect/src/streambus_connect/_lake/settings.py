@@ -13,7 +13,7 @@ from streambus_client.stores.options import parse_options
 from streambus_connect._lake.scalars import declared_field
 from streambus_connect.errors import ConfigError
 
-_Part = Literal["key", "partition", "offset", "timestamp", "headers", "tombstone"]
+_Part = Literal["key", "partition", "offset", "timestamp", "date", "headers", "tombstone"]
 _URL = re.compile(r"(s3|gs|az)://[\w.-]+(/(?!\.\.?(/|$))[^/?#%]+)*/?")
 _DATE_FOLDER = r"(?![._])([A-Za-z0-9_=.-]|%[YmdHM])+"
 
@@ -75,6 +75,7 @@ class DeltaSettings(LakeSettings):
 
     mode: Literal["append", "cdc"] = "append"
     key: tuple[str, ...] = ()
+    partition_by: tuple[str, ...] = ()
     exclusive: bool = False
     compact_ms: Annotated[int, Meta(ge=0)] = 3_600_000
 

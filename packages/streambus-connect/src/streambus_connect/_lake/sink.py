@@ -4,15 +4,19 @@ from __future__ import annotations
 
 from abc import abstractmethod
 from base64 import b64encode
-from datetime import UTC, datetime, timedelta
+from datetime import datetime, timedelta
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import pyarrow as pa
 
+from streambus_client import RecordColumns
 from streambus_client.stores.options import parse_options
-from streambus_connect._lake.scalars import declared_field
+from streambus_connect._lake.columns import Rules
+from streambus_connect._lake.evolution import walk, with_declared, with_written
+from streambus_connect._lake.scalars import EPOCH, declared_field
 from streambus_connect._lake.store import Bucket, Folder
+from streambus_connect._lake.writer_schemas import WriterSchemas
 from streambus_connect._plugin import Finding, Sink
 from streambus_connect._rows.changes import Origin, Row, is_envelope, refuse
 from streambus_connect._rows.reader import RowReader, origins_of
@@ -21,16 +25,19 @@ from streambus_connect.errors import InvalidRecordError, OutageError
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
-    from streambus_client import Record, RecordColumns
+    from streambus_client import Record
     from streambus_connect._lake.settings import LakeSettings
     from streambus_connect._plugin import Context
 
-EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
-_CHUNK_RECORDS = 2000
+_CHUNK_RECORDS, _CHUNK_BYTES = 2000, 1024 * 1024
 
 
 def _base64(data: bytes | None) -> str | None:
     return None if data is None else b64encode(data).decode()
+
+
+def _time(record: Record) -> datetime:
+    return EPOCH + timedelta(milliseconds=record.timestamp_ms)
 
 
 _METADATA: dict[str, tuple[Any, Callable[[Record], object]]] = {
@@ -38,10 +45,8 @@ _METADATA: dict[str, tuple[Any, Callable[[Record], object]]] = {
     "partition": (pa.int32(), lambda record: record.partition),
     "offset": (pa.int64(), lambda record: record.offset),
     "tombstone": (pa.bool_(), lambda record: record.value is None),
-    "timestamp": (
-        pa.timestamp("us", "UTC"),
-        lambda record: (EPOCH + timedelta(milliseconds=record.timestamp_ms)).isoformat(),
-    ),
+    "timestamp": (pa.timestamp("us", "UTC"), lambda record: _time(record).isoformat()),
+    "date": (pa.date32(), lambda record: _time(record).date().isoformat()),
     "headers": (
         pa.list_(pa.struct({"name": pa.string(), "value": pa.binary()})),
         lambda record: [{"name": name, "value": _base64(each)} for name, each in record.headers],
@@ -49,13 +54,25 @@ _METADATA: dict[str, tuple[Any, Callable[[Record], object]]] = {
 }
 
 
+def _pieces(batch: RecordColumns) -> Iterator[tuple[RecordColumns, float]]:
+    """Halve a large batch. Yield each piece with the share of a chunk that it fills."""
+    size_bytes = sum(map(len, filter(None, batch.values)))
+    share = max(batch.record_count / _CHUNK_RECORDS, size_bytes / _CHUNK_BYTES)
+    if share <= 1 or not (half := batch.record_count // 2):
+        yield batch, share
+        return
+    for part in (slice(half), slice(half, None)):
+        columns: list[Any] = [each and each[part] for each in batch[2:]]
+        yield from _pieces(RecordColumns(*batch[:2], *columns))
+
+
 def chunks_of(batches: list[RecordColumns]) -> list[list[RecordColumns]]:
     """Group batches, since decoded rows are large and each call to Arrow has a fixed cost."""
     chunks: dict[int, list[RecordColumns]] = {}
-    count = 0
-    for batch in batches:
-        chunks.setdefault(count // _CHUNK_RECORDS, []).append(batch)
-        count += batch.record_count
+    filled = 0.0
+    for piece, share in (each for batch in batches for each in _pieces(batch)):
+        chunks.setdefault(int(filled), []).append(piece)
+        filled += share
     return list(chunks.values())
 
 
@@ -66,12 +83,15 @@ class LakeSink(Sink):
     flush_ms = 60_000
     flush_bytes = 64 * 1024 * 1024
     writes_by_topic = True
+    _is_rewritable = False
 
     def __init__(self, settings: LakeSettings, context: Context) -> None:
         super().__init__(settings, context)
         self._reader = RowReader(context.admin)
-        self._declared = [declared_field(*each) for each in settings.columns.items()]
-        self._declared += [pa.field(f"_{each}", _METADATA[each][0]) for each in settings.metadata]
+        self._schemas, self._unwraps = WriterSchemas(context.admin), settings.unwrap
+        declared = [declared_field(*each) for each in settings.columns.items()]
+        declared += [pa.field(f"_{each}", _METADATA[each][0]) for each in settings.metadata]
+        self._declared = {each.name.lower().replace("[].", "."): each for each in declared}
         self._values_are_rows = not (settings.unwrap or settings.metadata)
 
     def _open(self, path: str) -> Folder | Bucket:
@@ -79,8 +99,29 @@ class LakeSink(Sink):
             return Bucket(path.rstrip("/"), parse_options(self.settings.storage_options))
         return Folder(self.context.folder / Path(path).expanduser())
 
-    def _with_declared(self, schema: Any) -> Any:
-        return pa.schema({each.name.lower(): each for each in (*schema, *self._declared)}.values())
+    def _columns(self, stored: Any, batches: list[RecordColumns]) -> tuple[Any, Rules]:
+        """Extend the stored columns by the declared ones, and then by the records' schemas."""
+        written, has_schemas = self._schemas.types(batches)
+        rules = Rules(
+            declared=self._declared,
+            stored=dict(walk(pa.struct(list(stored)))),
+            is_rewritable=self._is_rewritable,
+            has_schemas=has_schemas,
+        )
+
+        def declare(kind: Any) -> Any:
+            return with_declared(
+                kind, rules.declared, rules.stored, is_rewritable=rules.is_rewritable
+            )
+
+        # A name with a dot may be a path, so only a record can add its column.
+        names = {each.name.lower() for each in stored}
+        added = [x for name, x in self._declared.items() if "." not in name and name not in names]
+        kind = declare(pa.struct([*stored, *added]))
+        for each in written:
+            is_wrapped = self._unwraps and {"op", "after"}.issubset(each.names)
+            kind = declare(with_written(kind, each.field("after").type if is_wrapped else each))
+        return pa.schema(list(kind)), rules
 
     def _rows(self, batches: list[RecordColumns]) -> list[tuple[Origin, Row]]:
         """Decode the records that become rows."""

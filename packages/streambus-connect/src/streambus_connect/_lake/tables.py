@@ -3,14 +3,21 @@
 from __future__ import annotations
 
 from contextlib import suppress
-from functools import lru_cache
+from functools import lru_cache, partial
 from typing import TYPE_CHECKING, Any
 
 import msgspec
 import pyarrow as pa
 
-from streambus_connect._lake.columns import MisfitError, completed, field_of, to_array, to_column
-from streambus_connect._lake.scalars import NATIVE, Mark, mark_of, plain_doubles
+from streambus_connect._lake.columns import (
+    CellLimitError,
+    Converter,
+    MisfitError,
+    Rules,
+    completed,
+    field_of,
+)
+from streambus_connect._lake.scalars import NATIVE, Mark, mark_of, plain_doubles, source_of
 from streambus_connect._rows.changes import Origin, Row, refuse, to_json
 from streambus_connect._rows.reader import MALFORMED, from_json
 from streambus_connect.errors import InvalidRecordError
@@ -21,6 +28,9 @@ if TYPE_CHECKING:
     from streambus_client import RecordColumns
 
 _NULL = msgspec.Raw(b"null")
+_CELLS_MAX = 12_000_000
+"""About 100 MB. A flush of 64 MiB has more only if most cells are nulls or single digits."""
+_DEFAULT_RULES = Rules()
 
 
 def _native_class(field: Any) -> type | None:
@@ -40,12 +50,15 @@ def _decoder(names: tuple[str, ...], classes: tuple[Any, ...]) -> Callable[[byte
     return msgspec.json.Decoder(row).decode
 
 
-def _decode_known(batches: list[RecordColumns], kind: Any) -> Any:
+def _decode_known(batches: list[RecordColumns], kind: Any, converter: Converter) -> Any:
     """Decode plain JSON that has only known fields, without a dict for each row; or raise."""
     if not kind.names or {"schema", "payload"}.issubset(kind.names):
         raise ValueError("the values may have an inline schema")
+    if kind.names != list(map(source_of, kind)):
+        raise ValueError("a field has moved to another column")
     classes = tuple(map(_native_class, kind))
     payloads = [value for each in batches for value in each.values if value is not None]
+    converter.reserve(len(payloads), len(classes))
     rows = map(msgspec.structs.astuple, map(_decoder(tuple(kind.names), classes), payloads))
     columns = []
     for field, cls, values in zip(kind, classes, zip(*rows, strict=True), strict=True):
@@ -55,18 +68,63 @@ def _decode_known(batches: list[RecordColumns], kind: Any) -> Any:
         elif field.type == pa.float64() and field.nullable and (numbers := plain_doubles(values)):
             columns.append((field, pa.array(numbers, field.type)))
         else:
-            columns.append(to_column(from_json(to_json(values)), field, (field.name,)))
+            columns.append(converter.column(from_json(to_json(values)), field, (field.name,)))
     fields, arrays = zip(*columns, strict=True)
     return pa.StructArray.from_arrays(arrays, fields=fields)
+
+
+class _Flush:
+    """The arrays of each chunk so far, their widest type, and the invalid records."""
+
+    def __init__(self, kind: Any, rules: Rules) -> None:
+        self.kind, self._rules = kind, rules
+        self.parts: dict[int, list[Any]] = {}
+        self.invalid: dict[Origin, str] = {}
+        self._cells: dict[int, int] = {}
+        self._cells_left = _CELLS_MAX
+
+    def convert(
+        self, index: int, chunk: Any, rows_of: Callable[[Any], Any], *, values_are_rows: bool
+    ) -> None:
+        self._cells_left += self._cells.get(index, 0)
+        self.parts[index], self._cells[index] = [], 0
+        if values_are_rows:
+            with suppress(MisfitError, msgspec.DecodeError, *MALFORMED):
+                self._add(index, partial(_decode_known, chunk, self.kind))
+                return
+        try:
+            pending = [rows_of(chunk)]
+        except InvalidRecordError as error:
+            self.invalid.update(error.records)
+            return
+        while pending:
+            rows = pending.pop()
+            values = [row for _, row in rows]
+            try:
+                self._add(index, partial(Converter.array, values=values, kind=self.kind, path=()))
+            except (MisfitError, RecursionError) as error:
+                if half := len(rows) // 2:
+                    pending += [rows[half:], rows[:half]]
+                else:
+                    self.invalid[rows[0][0]] = str(error)
+
+    def _add(self, index: int, build: Callable[[Converter], Any]) -> None:
+        converter = Converter(self._rules, self.kind, self._cells_left)
+        array = build(converter)
+        self.kind = array.type
+        if len(array) and not self.invalid:
+            self.parts[index].append(array)
+            self._cells[index] += converter.cells
+            self._cells_left -= converter.cells
 
 
 def to_tables(
     chunks: Sequence[Any],
     rows_of: Callable[[Any], list[tuple[Origin, Row]]],
     schema: Any,
+    rules: Rules = _DEFAULT_RULES,
     *,
     values_are_rows: bool = False,
-    has_null_type: bool = False,
 ) -> tuple[Any, list[Any]]:
     """Return the extended schema, and a table for each chunk.
 
@@ -74,53 +132,32 @@ def to_tables(
         chunks: Groups of records, of which one is decoded at a time.
         rows_of: Decodes a chunk.
         schema: The stored and declared columns.
+        rules: How columns are added and widened.
         values_are_rows: Whether chunks are batches whose JSON objects ``rows_of`` leaves unchanged.
-        has_null_type: Whether the format can store a list whose items have no type yet.
 
     Raises:
-        InvalidRecordError: Rows do not fit.
+        InvalidRecordError: Rows do not fit. If it names none, they have too many cells for one
+            write, and the runtime splits it.
     """
-    kind = pa.struct(list(schema))
-    invalid: dict[Origin, str] = {}
-
-    def bisect(rows: list[tuple[Origin, Row]]) -> list[Any]:
-        nonlocal kind
-        try:
-            array = to_array([row for _, row in rows], kind, ())
-        except (MisfitError, RecursionError) as error:
-            if half := len(rows) // 2:
-                return bisect(rows[:half]) + bisect(rows[half:])
-            invalid[rows[0][0]] = str(error)
-            return []
-        kind = array.type
-        return [array] if rows else []
-
-    def convert(chunk: Any) -> list[Any]:
-        nonlocal kind
-        if values_are_rows:
-            with suppress(MisfitError, msgspec.DecodeError, *MALFORMED):
-                array = _decode_known(chunk, kind)
-                kind = array.type
-                return [array]
-        try:
-            return bisect(rows_of(chunk))
-        except InvalidRecordError as error:
-            invalid.update(error.records)
-            return []
-
-    parts: dict[int, list[Any]] = {}
+    flush = _Flush(pa.struct(list(schema)), rules)
     outdated = list(range(len(chunks)))
     while outdated:  # it ends, since types only widen
-        parts |= {index: convert(chunks[index]) for index in outdated}
-        refuse(invalid)
-        kind = completed(kind, pa.null() if has_null_type else pa.string()) or kind
+        try:
+            for index in outdated:
+                flush.convert(index, chunks[index], rows_of, values_are_rows=values_are_rows)
+        except CellLimitError:
+            problem = f"the value needs over {_CELLS_MAX} cells, counting absent fields"
+            raise InvalidRecordError(f'{problem}; declare its lists as "json" in columns') from None
+        refuse(flush.invalid)
+        unknown = pa.string() if rules.is_rewritable else pa.null()  # Delta has no null type
+        flush.kind = completed(flush.kind, unknown) or flush.kind
         outdated = [
             index
-            for index, arrays in parts.items()
-            if not all(kind.equals(each.type, check_metadata=True) for each in arrays)
+            for index, arrays in flush.parts.items()
+            if not all(flush.kind.equals(each.type, check_metadata=True) for each in arrays)
         ]
-    if not kind.num_fields:
+    if not flush.kind.num_fields:
         reason = "no field has had a value yet, so there is no column; declare one in columns"
         refuse({origin: reason for chunk in chunks for origin, _ in rows_of(chunk)})
-    schema, to_batch = pa.schema(list(kind)), pa.RecordBatch.from_struct_array
-    return schema, [pa.Table.from_batches(map(to_batch, each), schema) for each in parts.values()]
+    schema, to_batch = pa.schema(list(flush.kind)), pa.RecordBatch.from_struct_array
+    return schema, [pa.Table.from_batches(map(to_batch, x), schema) for x in flush.parts.values()]
