@@ -106,6 +106,8 @@ class Definitions:
             expression = expressions.get(field.number) if field.generated else None
             if not column or (field.generated and not expression):
                 return None
+            if expression and any(x in expression for x in table.layout.names - shown):
+                expression = "/* withheld */"  # it may reveal how an excluded value was masked
             traits = column.type, column.is_required, column.is_serial, expression
             columns.append(SourceColumn(field.number, field.name, *traits))
         key = tuple(table.layout.key)

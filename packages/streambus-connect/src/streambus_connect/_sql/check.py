@@ -63,11 +63,33 @@ def check_offsets(database: Database, settings: SqlSettings, create: str) -> Ite
     name, schema = quoted(parts, "."), parts[0] if parts[1:] else None
     if database.value("SHOW transaction_read_only") == "on":
         yield Finding("the database is read-only", "set url to the primary server")
-    if finding := _access(database, parts, ["SELECT", "INSERT", "UPDATE"]):
+    if settings.follow_migrations and (found := list(check_followed(database, parts))):
+        yield from found
+    elif finding := _access(database, parts, ["SELECT", "INSERT", "UPDATE"]):
         yield finding
     elif not database.exists(name) and not database.value(_SCHEMA, schema, "CREATE"):
         remedy = f"{create} GRANT SELECT, INSERT, UPDATE ON {name} TO {_user(database)};"
         yield Finding(f"the sink may not create {name}", remedy)
+
+
+def check_followed(database: Database, parts: tuple[str, ...]) -> Iterator[Finding]:
+    """Test whether the sink may create or alter a table, as ``follow_migrations`` requires."""
+    name, user = quoted(parts, "."), _user(database)
+    schema = parts[0] if parts[1:] else database.value("SELECT current_schema") or "public"
+    may_create = database.value(_SCHEMA, schema, "CREATE")
+    if may_create is None:
+        if not database.value("SELECT has_database_privilege(current_database(), 'CREATE')"):
+            remedy = f"CREATE SCHEMA {quoted([schema])} AUTHORIZATION {user};"
+            yield Finding(f"{user} may not create the schema {schema}", remedy)
+    elif not (may_create and database.value(_SCHEMA, schema, "USAGE")):
+        remedy = f"GRANT USAGE, CREATE ON SCHEMA {quoted([schema])} TO {user};"
+        yield Finding(f"{user} may not create tables in the schema {schema}", remedy)
+    elif database.exists(name):
+        if not database.value(_IS_OWNER, name):
+            remedy = "log in as the owner, or unset follow_migrations"
+            yield Finding(f"only its owner can alter {name}", remedy)
+        if database.describe(name).has_triggers and (refusal := database.skip_triggers()):
+            yield refusal
 
 
 def check_table(
@@ -78,6 +100,9 @@ def check_table(
     samples: list[RecordColumns],
 ) -> Iterator[Finding]:
     """Test a topic's table. Raises `InvalidRecordError` if a sample does not fit."""
+    if settings.follow_migrations:
+        yield from check_followed(database, parts)
+        return
     more = [] if settings.mode == "insert" else ["SELECT", "UPDATE", *["DELETE"] * settings.deletes]
     if finding := _access(database, parts, ["INSERT", *more]):
         yield finding

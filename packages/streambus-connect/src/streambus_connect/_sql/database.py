@@ -20,7 +20,8 @@ SET TRANSACTION ISOLATION LEVEL READ COMMITTED; SET CONSTRAINTS ALL DEFERRED;
 SET LOCAL statement_timeout = {0}; SET LOCAL idle_in_transaction_session_timeout = {0};
 SET LOCAL timezone = 'UTC'; SET LOCAL datestyle = 'ISO'; SET LOCAL intervalstyle = 'postgres';
 SET LOCAL extra_float_digits = 3; SET LOCAL row_security = off; SET LOCAL jit = off;
-SET LOCAL array_nulls = on; SELECT set_config('lock_timeout', ({0} * 0.9)::int::text, true)
+SET LOCAL array_nulls = on; SET LOCAL standard_conforming_strings = on;
+SELECT set_config('lock_timeout', ({0} * 0.9)::int::text, true)
     WHERE current_setting('lock_timeout') = '0'
 """
 _COLUMNS = """
@@ -37,7 +38,7 @@ SELECT DISTINCT ON (attnum) attname, format_type(atttypid, atttypmod),
     attgenerated <> '', attidentity = 'a', attnotnull AND NOT atthasdef AND attidentity = '',
     nullif(typrelid, 0)::regclass::text, (
         SELECT s.typname FROM pg_range JOIN pg_type s ON s.oid = rngsubtype
-        WHERE inner_type.oid IN (rngtypid, rngmultitypid))
+        WHERE inner_type.oid IN (rngtypid, rngmultitypid)), attnotnull
 FROM inner_type JOIN pg_type USING (oid) JOIN pg_attribute USING (attnum)
 WHERE attrelid = to_regclass($1) ORDER BY attnum, depth DESC
 """
@@ -86,6 +87,7 @@ class Column(NamedTuple):
     is_required: bool
     composite: str | None
     subtype: str | None
+    is_not_null: bool = False
 
     @property
     def value(self) -> str:
@@ -186,6 +188,15 @@ class Database(psycopg.Connection[Any]):
             yield
         finally:
             self.timeout_ms = usual
+
+    def lock_table(self, name: str) -> None:
+        """Lock a table for DDL. Its readers and all other topics wait meanwhile, so give up soon.
+
+        The time exceeds the default ``deadlock_timeout``, after which autovacuum gives way.
+        """
+        usual = self.value("SHOW lock_timeout")
+        self.execute(f"SET LOCAL lock_timeout = '1500ms'; LOCK TABLE {name}")
+        self.execute("SELECT set_config('lock_timeout', $1, true)", [usual])
 
     def value(self, query: str, *parameters: object) -> Any:
         """The first value of a query's result; None without rows."""

@@ -112,6 +112,13 @@ class Plan:
         rows = [*(row for _, row in self._rows), *keys]
         return [row[name] for row in rows if row.get(name) is not None]
 
+    def has_null(self, name: str) -> bool:
+        """Whether a row would leave a column NULL. An unchanged TOAST value does not."""
+        return any(
+            each.row and each.row.get(name) is None and (name in each.row or not each.is_partial)
+            for each in self.changes
+        )
+
     def alteration(self) -> str | None:
         """SQL that adds the missing columns. With ``add_columns``, a field waits for a value."""
         is_automatic = self._settings.add_columns

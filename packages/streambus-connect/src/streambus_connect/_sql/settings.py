@@ -49,6 +49,7 @@ class SqlSettings:
     exclude_fields: tuple[str, ...] = ()
     exclusive: bool = False  # whether a snapshot may remove rows that its topic does not name
     add_columns: bool = False
+    follow_migrations: bool = False
     triggers: bool | None = None
     offsets_table: str = "streambus_offsets"
     timeout_ms: Annotated[int, Meta(ge=1000, le=86_400_000)] = 30_000
@@ -58,8 +59,12 @@ class SqlSettings:
             conninfo_to_dict(self.url)
         except ProgrammingError:  # its message can quote the password
             raise ConfigError("url", "is invalid; use postgresql://USER@HOST/DATABASE") from None
-        if self.exclusive and not (self.mode == "cdc" and self.deletes and not self.triggers):
-            raise ConfigError("exclusive", 'needs mode = "cdc", with deletes and without triggers')
+        is_copy = self.mode == "cdc" and self.deletes and not self.triggers
+        for name in ("exclusive", "follow_migrations"):
+            if getattr(self, name) and not is_copy:
+                raise ConfigError(name, 'needs mode = "cdc", with deletes and without triggers')
+        if self.follow_migrations and (self.key or self.add_columns):
+            raise ConfigError("follow_migrations", "replaces key and add_columns; remove those")
         table_name("table", self.table)
         table_name("offsets_table", self.offsets_table)
         for topic, template in self.tables.items():

@@ -20,6 +20,7 @@ from streambus_connect._rows.changes import Row, to_json
 from streambus_connect._rows.offsets import OFFSETS_COLUMNS
 from streambus_connect._rows.reader import RowReader
 from streambus_connect._rows.tables import (
+    MigrationError,
     SlowWriteError,
     TableError,
     TableFacts,
@@ -28,6 +29,9 @@ from streambus_connect._rows.tables import (
 )
 from streambus_connect._sql.check import check_names, check_offsets, check_table
 from streambus_connect._sql.database import Database, Table, quoted
+from streambus_connect._sql.follower import WAIT, Follower, key_runs, migration_errors
+from streambus_connect._sql.migration import Migration
+from streambus_connect._sql.ownership import Ownership
 from streambus_connect._sql.plan import Plan, comparable
 from streambus_connect._sql.routing import source_table, table_of
 from streambus_connect._sql.settings import SqlSettings, table_name
@@ -81,6 +85,22 @@ def _table_errors(topic: str) -> Iterator[None]:
         raise TableError(topic, Finding(str(error.diag.message_primary), remedy)) from error
 
 
+@contextmanager
+def _misfits(topic: str, table: str, batches: list[RecordColumns]) -> Iterator[None]:
+    """A row that a followed table refuses is no dead letter: its definition may be on the way."""
+    try:
+        yield
+    except (InvalidRecordError, psycopg.Error) as error:
+        if isinstance(error, psycopg.Error) and not _blames_record(error):
+            raise
+        reason = str(error.diag.message_primary if isinstance(error, psycopg.Error) else error)
+        if sum(each.record_count for each in batches) > 1:
+            raise InvalidRecordError(reason) from error  # without records, so the runtime bisects
+        origin = f"offset {batches[0].offsets[0]} of {topic}[{batches[0].partition}]"
+        problem = f"{table} refuses the record at {origin}: {reason}"
+        raise MigrationError(topic, Finding(problem, f"fix the table, or {WAIT}")) from error
+
+
 def _by_topic(batches: list[RecordColumns]) -> dict[str, list[RecordColumns]]:
     found: dict[str, list[RecordColumns]] = {}
     for each in batches:
@@ -89,7 +109,7 @@ def _by_topic(batches: list[RecordColumns]) -> dict[str, list[RecordColumns]]:
 
 
 class SqlSink(TableSink):
-    """Writes records into existing PostgreSQL tables, exactly once."""
+    """Writes records into PostgreSQL tables, exactly once."""
 
     settings: SqlSettings
 
@@ -103,6 +123,7 @@ class SqlSink(TableSink):
         self._tables: dict[str, tuple[str, ...]] = {}  # of the topics written so far
         self.is_copy = settings.mode == "cdc" and settings.deletes
         self.may_skip = not settings.fires_triggers  # a cascade could delete other rows
+        self.follows_migrations, self._follower = settings.follow_migrations, Follower(self)
         if settings.mode != "insert":
             self.record_order = "source" if settings.mode == "cdc" else "timestamp"
 
@@ -160,7 +181,7 @@ class SqlSink(TableSink):
 
     def _write(self, batches: list[RecordColumns], old: Positions, new: Positions) -> None:
         mode = "" if time.monotonic() < self._exclusive_until else "_shared"
-        absent = {}
+        absent: dict[str, frozenset[int]] = {}
         with ExitStack() as transaction:
             database = transaction.enter_context(self._session())
             database.value(f"SELECT pg_advisory_xact_lock{mode}(hashtext($1), 0)", self._offsets)
@@ -172,9 +193,9 @@ class SqlSink(TableSink):
                     for finding in check_names(self.settings, self._tables):
                         self.context.warn(f"{finding.problem}; remedy: {finding.remedy}")
                 with _table_errors(topic):
-                    writer = self._write_table(database, quoted(parts, "."), records)
-                before = self.context.absent_rows.get(topic)
-                absent[topic] = absent_after(before, writer.effects, writer.unmatched())
+                    for writer in self._write_topic(database, quoted(parts, "."), records):
+                        before = absent.get(topic, self.context.absent_rows.get(topic))
+                        absent[topic] = absent_after(before, writer.effects, writer.unmatched())
             with failure_points("commit"):
                 transaction.close()
         self.context.absent_rows |= absent
@@ -182,9 +203,8 @@ class SqlSink(TableSink):
     def _advance(self, database: Database, old: Positions, new: Positions) -> None:
         moves = [{**each._asdict(), "old": old.get(each), "new": new[each]} for each in sorted(new)]
         try:
-            if not old and not database.exists(self._offsets):
-                database.execute("SELECT pg_advisory_xact_lock(hashtext($1))", [self._offsets])
-                database.execute(_CREATE.format(self._offsets))
+            if not old:
+                self._create_offsets(database)
             statement = _ADVANCE.format(self._offsets, _VERSION)
             count = database.value(statement, self.context.name, to_json(moves).decode())
         except psycopg.Error as error:  # never the fault of a record
@@ -193,19 +213,50 @@ class SqlSink(TableSink):
         if count != len(new):
             raise ConflictError(f"another writer has changed the positions in {self._offsets}")
 
-    def _write_table(self, database: Database, name: str, batches: list[RecordColumns]) -> Writer:
+    def _create_offsets(self, database: Database) -> None:
+        if not database.exists(self._offsets):
+            database.execute("SELECT pg_advisory_xact_lock(hashtext($1))", [self._offsets])
+            database.execute(_CREATE.format(self._offsets))
+
+    def _write_topic(
+        self, database: Database, name: str, batches: list[RecordColumns]
+    ) -> Iterator[Writer]:
         if database.exists(name):  # takes the lock that the write needs, with the same privilege
             database.execute(f"EXPLAIN INSERT INTO {name} SELECT WHERE false")
-        plan = Plan(self.settings, self._reader, database.describe(name), batches)
+        topic, table = batches[0].topic, database.describe(name)
+        if not self.follows_migrations:
+            yield self._write_plan(
+                database, topic, Plan(self.settings, self._reader, table, batches)
+            )
+            return
+        ownership = Ownership(database, self._offsets)
+        if not (owned := self._follower.owned(ownership, table, topic)):
+            return
+        for run in key_runs(owned, batches):
+            plan = Plan(self.settings, self._reader, table, run)
+            self._follower.admit(database, plan, owned)
+            with _misfits(topic, plan.table.name, batches):
+                writer, table = self._write_plan(database, topic, plan), plan.table
+            ownership.add_rows(name, writer.growth)
+            yield writer
+        self._follower.constrain(database, table, owned)
+
+    def _write_plan(self, database: Database, topic: str, plan: Plan) -> Writer:
         skips_triggers = plan.table.has_triggers and not self.settings.fires_triggers
         refusal = database.skip_triggers() if skips_triggers else None
-        for each in [refusal] if refusal else plan.obstacles():
-            raise TableError(batches[0].topic, each)
-        if alteration := plan.alteration():
+        for each in [refusal] if refusal else () if self.follows_migrations else plan.obstacles():
+            raise TableError(topic, each)
+        if self.settings.add_columns and (alteration := plan.alteration()):
             database.execute(alteration)
-            plan.table = database.describe(name)
+            plan.table = database.describe(plan.table.name)
         plan.convert()
-        writer = Writer(database, plan.table, plan.key, triggers=self.settings.fires_triggers)
+        writer = Writer(
+            database,
+            plan.table,
+            plan.key,
+            triggers=self.settings.fires_triggers,
+            counts=self.follows_migrations,
+        )
         (writer.write_keyed if plan.key else writer.write_unkeyed)(plan.changes)
         if skips_triggers:  # the next table may be a view, which needs its triggers
             database.execute("SET LOCAL session_replication_role TO DEFAULT")
@@ -222,6 +273,22 @@ class SqlSink(TableSink):
                     raise TableError(topic, refusal)
             yield database, table
 
+    def migrate(self, topic: str, at: Positions, *, is_replaced: bool) -> Finding | None:
+        """Run a table's DDL in one transaction, which the topic's positions fence."""
+        with self._session() as database, migration_errors(database, topic):
+            self._create_offsets(database)
+            Ownership(database, self._offsets).prepare()
+        with self._session() as database, database.patient(), migration_errors(database, topic):
+            # Tasks share schemas, enums and the tables that have no topic.
+            database.value("SELECT pg_advisory_xact_lock(hashtext($1), 1)", self._offsets)
+            query = f"{_READ.format(self._offsets)} AND topic = $2 ORDER BY partition FOR UPDATE"
+            rows = database.execute(query, [self.context.name, topic])
+            if {row[:2]: row[2:4] for row in rows} != at:
+                raise ConflictError(f"another writer has moved {topic} in {self._offsets}")
+            ownership, parts = Ownership(database, self._offsets), self._table(database, topic, [])
+            migration = Migration(database, self.settings, ownership, topic, parts)
+            return self._follower.migrate(migration, topic, at, is_replaced=is_replaced)
+
     def facts(self, topic: str) -> TableFacts:
         """Describe a table. It is not exclusive if another topic of this sink writes it too."""
         with self._whole(topic) as (database, table):
@@ -230,6 +297,11 @@ class SqlSink(TableSink):
             key = self.settings.key or table.primary_key
             unique = {x for each in table.indexes for x in each.columns or table.columns} - {*key}
             is_exclusive = self.settings.exclusive and not self._is_shared(database, topic, table)
+            if self.follows_migrations:
+                ownership = Ownership(database, self._offsets)
+                if (owned := ownership.get(table.name)) and owned.topic != topic:
+                    return TableFacts(0)  # `migrate` reports that
+                is_exclusive = is_exclusive or ownership.has_all(table, topic)
             return TableFacts(Writer(database, table, ()).count_all(), key, unique, is_exclusive)
 
     def _is_shared(self, database: Database, topic: str, table: Table) -> bool:
@@ -252,7 +324,9 @@ class SqlSink(TableSink):
         with suppress(InvalidRecordError), self._whole(topic, at) as (database, table):
             rows = comparable(self.settings, table, rows, are_keys=are_keys)
             writer = Writer(database, table, list(rows[0]))
-            return writer.delete_keys(rows) if are_keys else writer.delete_equal(rows)
+            count = writer.delete_keys(rows) if are_keys else writer.delete_equal(rows)
+            Ownership(database, self._offsets).add_rows(table.name, -count)
+            return count
         return None
 
     def clear(self, topic: str, at: Positions) -> None:

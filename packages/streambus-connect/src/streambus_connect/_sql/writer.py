@@ -28,13 +28,20 @@ class Writer:
     """Writes within the caller's transaction. ``t`` is the table, and ``s`` the given rows.
 
     Without triggers, its rows stay in the table, so those of inheriting tables are not its own.
+    With ``counts``, ``growth`` is the number of rows that it has inserted, less the deleted ones.
     """
 
     def __init__(
-        self, database: Database, table: Table, key: Sequence[str], *, triggers: bool = False
+        self,
+        database: Database,
+        table: Table,
+        key: Sequence[str],
+        *,
+        triggers: bool = False,
+        counts: bool = False,
     ) -> None:
         self._database, self._table, self._key = database, table, key
-        self._triggers = triggers
+        self._triggers, self._counts, self.growth = triggers, counts, 0
         self.effects: list[Effect] = []
         self._stored = f"ONLY {table.name}" if table.is_parent and not triggers else table.name
         self._same_key = " AND ".join("t.{0} = s.{0}".format(quoted([each])) for each in key)
@@ -103,9 +110,12 @@ class Writer:
     def write_unkeyed(self, changes: list[Change]) -> None:
         """Write changes without a key. A repeated snapshot still respects a primary key."""
         primary = self._table.primary_key
-        keyed = Writer(self._database, self._table, primary, triggers=self._triggers)
+        keyed = Writer(
+            self._database, self._table, primary, triggers=self._triggers, counts=self._counts
+        )
         for is_copy, run in groupby(changes, lambda each: each.op == "r"):
             (keyed.write_keyed if is_copy and primary else self._exchange)(list(run))
+        self.growth += keyed.growth
 
     def _exchange(self, changes: list[Change]) -> None:
         """Insert new rows, and delete one equal row for each old row."""
@@ -127,7 +137,7 @@ class Writer:
 
     def _append(self, rows: Iterable[Row]) -> None:
         for names, source, data in self.checked(rows):
-            self._database.execute(self._insert(names, source), [data])
+            self.growth += self._database.execute(self._insert(names, source), [data]).rowcount
 
     def delete_equal(self, rows: list[Row]) -> int:
         """Compare rows as text, because some types have no equality, and NULL must match."""
@@ -141,6 +151,7 @@ class Writer:
                     (SELECT {whole}, count(*) AS copies FROM {source} GROUP BY 1) s USING (whole)
                 ) s WHERE s.is_old AND t.tableoid = s.part AND t.ctid = s.id"""
             count += self._database.execute(statement, [data]).rowcount
+        self.growth -= count
         return count
 
     def delete_keys(self, keys: Iterable[Row]) -> int:
@@ -149,6 +160,7 @@ class Writer:
         for _, source, data in self.checked(keys):
             statement = f"DELETE FROM {self._stored} t USING {source} WHERE {self._same_key}"
             count += self._database.execute(statement, [data]).rowcount
+        self.growth -= count
         return count
 
     def delete_all(self) -> None:
@@ -216,10 +228,12 @@ class Writer:
 
     def _try(self, effects: list[Effect]) -> list[tuple[Effect, str]]:
         """Write effects, except for those that conflict with another row."""
+        growth = self.growth
         try:
             with self._database.transaction():
                 self._apply(effects)
         except (UniqueViolation, ExclusionViolation) as error:
+            self.growth = growth
             if half := len(effects) // 2:
                 return self._try(effects[:half]) + self._try(effects[half:])
             return [(effects[0], str(error.diag.message_primary))]
@@ -248,6 +262,7 @@ class Writer:
         indexes = table.indexes_on(self._key)
         is_immediate = bool(indexes) and all(each.is_immediate for each in indexes)
         is_immediate &= not table.has_rules  # even a skipped rule forbids ON CONFLICT
+        is_immediate &= table.is_plain or not self._counts  # others cannot return xmax
         insert = self._insert(names, source)
         if not (inserts and is_whole and is_immediate):
             if changed := ", ".join(f"{each} = s.{each}" for each in updated):
@@ -258,5 +273,8 @@ class Writer:
             changed = ", ".join(f"{each} = excluded.{each}" for each in updated)
             action = f"UPDATE SET {changed}" if changed else "NOTHING"
             insert += f" ON CONFLICT ({quoted(self._key)}) DO {action}"
-        if inserts:
-            execute(insert, [data])
+        if inserts and is_immediate and self._counts:  # an updated row keeps its lock in xmax
+            query = f"WITH w AS ({insert} RETURNING xmax) SELECT count(*) FROM w WHERE xmax = 0"
+            self.growth += self._database.value(query, data)
+        elif inserts:
+            self.growth += execute(insert, [data]).rowcount

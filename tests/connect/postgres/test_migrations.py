@@ -1,0 +1,120 @@
+"""With follow_migrations, the SQL copy gets its tables and their changes from the source."""
+
+from contextlib import suppress
+
+import psycopg
+import pytest
+
+from streambus_connect._failure_points import intercepted
+from streambus_connect.errors import OutageError
+
+_COLUMNS = """
+    select attname, regexp_replace(format_type(atttypid, atttypmod), '^copy.', ''), attnotnull,
+        attgenerated, attnum in (
+            select unnest(indkey) from pg_index where indrelid = attrelid and indisprimary)
+    from pg_attribute where attrelid = to_regclass('{}') and attnum > 0 and not attisdropped
+    order by 1
+"""
+MIGRATIONS = {
+    "added": "alter table {} add a int[], add b text not null default 'b'",
+    "dropped": "alter table {} drop v",
+    "swapped": "alter table {} rename v to x; alter table {} rename m to v;"
+    " alter table {} rename x to m",
+    "widened": "alter table {} alter v type varchar(20); update {} set v = 'much longer'",
+    "converted": "alter table {} alter v type int using length(v)",
+    "rekeyed": "alter table {} drop constraint {}_pkey, add primary key (id, n)",
+    "key_renamed": "alter table {} rename id to code",
+    "keyless": "alter table {} drop constraint {}_pkey, replica identity full;"
+    " insert into {} table {}",
+    "required": "update {} set v = null; update {} set v = ''; alter table {} alter v set not null",
+    "optional": "alter table {} alter n drop not null; update {} set n = null",
+    "unseen": "alter table {} add a int; update {} set a = 1; alter table {} rename a to b",
+    "computed": "alter table {} add g int generated always as (n * 2) stored",
+    "truncated": "insert into {} values (7, 0); truncate {}; insert into {} values (8, 0)",
+}
+
+
+@pytest.fixture
+def followed(copies):
+    del copies.settings["lake"]
+    copies.settings["copy"] |= {"follow_migrations": True, "dead_letters": "letters"}
+    return copies
+
+
+def contents(copies, table):
+    with suppress(psycopg.errors.UndefinedTable):
+        rows = copies.sql(f"select to_jsonb(r) from {table} r order by 1")
+        return copies.sql(_COLUMNS.format(table)), rows
+
+
+def wait_until_equal(copies, *tables):
+    """No remedy is followed."""
+    copies.start()
+    for each in tables:
+        wanted = contents(copies, each)
+        with suppress(AssertionError, TimeoutError):
+            copies.running["copy"].wait(lambda x=each, y=wanted: contents(copies, f"copy.{x}") == y)
+        assert contents(copies, f"copy.{each}") == wanted, (each, list(copies.remedies()))
+
+
+def wait_for_states(copies, *states):
+    copies.running["copy"].wait(lambda: sorted(copies.states("copy")) == sorted(states))
+
+
+@pytest.mark.parametrize("stopped", [None, "copy"])
+def test_copy_follows_each_kind_of_migration_despite_crashes(followed, stopped):
+    followed.sql("create type mood as enum ('sad'); create table empty (id uuid primary key)")
+    for name in (*MIGRATIONS, "old", "gone"):
+        followed.sql(
+            f"create table {name} (id int primary key, n int not null, v varchar(5), m mood[]);"
+            f"insert into {name} values (1, 0, 'one', '{{sad}}'), (2, 0, null, null)"
+        )
+    wait_until_equal(followed, *MIGRATIONS, "old", "gone", "empty")
+    followed.sql("create view copy.report as select id from copy.old")
+    followed.stop(stopped)
+    crashes = ["before migrate", "after migrate"]
+
+    def crash(point):
+        if stopped and point in crashes:
+            crashes.remove(point)
+            raise OutageError(point)
+
+    for name, statement in MIGRATIONS.items():
+        write = "update {} set n = n + 1"
+        followed.sql(f"{write}; {statement}; {write}".replace("{}", name))
+    followed.sql("alter type mood add value 'glad' before 'sad'")
+    followed.sql("update dropped set m = '{glad}'; alter table empty add at timestamptz(3)")
+    followed.sql("delete from old where id = 1; alter table old rename to new")
+    followed.sql("update gone set n = 1; drop table gone")
+    with intercepted(crash):
+        wait_until_equal(followed, *MIGRATIONS, "old", "new", "gone", "empty")
+    wait_for_states(followed)
+    assert followed.sql("table copy.report") == [(2,)]
+    assert followed.sql("select enum_range(null::copy.mood)::text") == [("{glad,sad}",)]
+    assert not followed.running["copy"].status.dead_letters
+    assert not list(followed.remedies())
+
+
+def test_data_of_others_stays_and_an_obstacle_pauses_one_table(followed):
+    tables = ("shared", "extended", "viewed", "free")
+    followed.sql("create domain word as varchar(9) check (value <> '')")
+    for name in tables:
+        followed.sql(f"create table {name} (id int primary key, v text not null)")
+        followed.sql(f"insert into {name} values (1, 'ours')")
+    wait_until_equal(followed, *tables)
+    followed.sql(
+        "insert into copy.shared values (9, 'theirs'); create view copy.r as table copy.viewed;"
+        "alter table copy.extended add note text default 'theirs';"
+        "truncate shared; alter table shared drop v; insert into shared values (2);"
+        "drop table extended; alter table viewed drop v"
+    )
+    kept = ("shop.public.extended", "stale", "dropped"), ("shop.public.shared", "stale", "others")
+    wait_for_states(followed, *kept, ("shop.public.viewed", "paused", "migration"))
+    assert "view copy.r depends on column v" in repr(followed.running["copy"].status.tables)
+    followed.sql("alter table free add w word[]; update free set w = '{a}'")
+    followed.running["copy"].wait(lambda: followed.rows("copy", "free")[0].get("w") == ["a"])
+    followed.sql("drop view copy.r")
+    wait_until_equal(followed, "viewed")
+    wait_for_states(followed, *kept)
+    assert followed.sql("table copy.shared order by 1") == [(2, None), (9, "theirs")]
+    assert followed.sql("table copy.extended") == [(1, "ours", "theirs")]
