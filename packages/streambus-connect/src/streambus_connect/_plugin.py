@@ -99,6 +99,12 @@ class Finding(NamedTuple):
     is_error: bool = True
 
 
+class PositionFinding(Finding):
+    """Depends on the stored position. If that is unreadable, its remedy could lose data."""
+
+    __slots__ = ()
+
+
 class Reset(NamedTuple):
     """What ``streambus connect reset`` requests of a source.
 
@@ -225,10 +231,12 @@ class Source(Plugin, ABC):
             keep their order. None spreads them.
         reopens: Whether the instance survives a retry, which then calls ``open`` again. It can so
             keep what it could not open again, such as a deleted file.
+        restart_option: The option of ``reset`` that skips the least if the checkpoint is lost.
     """
 
     keyless_partition: ClassVar[int | None] = None
     reopens: ClassVar[bool] = False
+    restart_option: ClassVar[str] = "--to earliest"
 
     @abstractmethod
     def open(self, position: Json | None) -> None:

@@ -111,6 +111,7 @@ class ScheduleSource(Source):
     """Writes one record for each tick of a cron expression."""
 
     settings: ScheduleSettings
+    restart_option = "--to latest"  # a schedule has no beginning
 
     def _starting(self, after_s: float) -> _Position:
         cron = _MACROS.get(self.settings.cron, self.settings.cron)

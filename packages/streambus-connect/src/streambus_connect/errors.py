@@ -15,7 +15,18 @@ if TYPE_CHECKING:
 
 
 class ConnectError(Exception):
-    """The base class of connector errors. They are logged without a traceback."""
+    """The base class of connector errors. They are logged without a traceback.
+
+    Attributes:
+        remedy: What an operator should do, if that is known. The message ends with it.
+    """
+
+    remedy = ""
+
+    def __init__(self, *args: object, remedy: str = "") -> None:
+        super().__init__(*(("; ".join([*map(str, args), remedy]),) if remedy else args))
+        if remedy:
+            self.remedy = remedy
 
     def __reduce__(self) -> tuple[Any, ...]:
         """Pickle the error by its message and attributes."""
@@ -31,7 +42,7 @@ class ConflictError(ConnectError):
 
 
 class FatalError(ConnectError):
-    """Retrying cannot help. The connector stops; the message names the remedy."""
+    """Retrying cannot help. The connector stops; pass a ``remedy``."""
 
 
 class GapError(FatalError):

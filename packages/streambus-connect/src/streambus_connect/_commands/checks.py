@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 from streambus_client.errors import NotAllowedError
 from streambus_connect._commands.output import CHECK_FAILED, DEFAULT_BROKERS, USAGE, Output
 from streambus_connect._config.options import SourceOptions, is_topic_name
-from streambus_connect._plugin import Finding, Position, Sink, Source
+from streambus_connect._plugin import Finding, Position, PositionFinding, Sink, Source
 from streambus_connect._rows.tables import TableSink, TableSource
 from streambus_connect._runtime.checkpoints import checkpoint_topic, stored_position
 from streambus_connect._runtime.cluster import retained_offsets
@@ -22,7 +22,7 @@ from streambus_connect._runtime.markers import MARKER_CONFIG, MARKER_TOPIC
 from streambus_connect._runtime.progress import group_offsets, input_topics
 from streambus_connect._runtime.record_sink import begun_partitions
 from streambus_connect._runtime.status import STATUS_CONFIG, STATUS_TOPIC
-from streambus_connect.errors import ConfigError, GapError, OutageError
+from streambus_connect.errors import ConfigError, ConnectError, GapError, OutageError
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
@@ -50,7 +50,8 @@ def check_connectors(session: Session, output: Output) -> int:
             rows.append(
                 {"name": section.name, "level": level, "problem": problem, "remedy": remedy}
             )
-            lines.append(f"{section.name}: {level}: {problem}\n{indent(remedy, '    ')}".rstrip())
+            shown = problem.removesuffix(f"; {remedy}")  # an error's message repeats its remedy
+            lines.append(f"{section.name}: {level}: {shown}\n{indent(remedy, '    ')}".rstrip())
         if any(each.is_error for each in findings):
             code = code or CHECK_FAILED
         else:
@@ -133,6 +134,7 @@ class _Check:
             raise
         except BaseException as error:  # noqa: BLE001 - also a panic in a native library
             problem = self._task.describe(error)
+            remedy = (error.remedy if isinstance(error, ConnectError) else "") or remedy
             detail = error.detail if isinstance(error, NotAllowedError) else ""
             grant = re.match(r"(.*): `(streambus grant .*)`", detail)
             if grant:
@@ -186,7 +188,7 @@ class _Check:
             with self._step():
                 position, is_known = stored_position(self._task), True
         for each in source.check(position):
-            if is_known or "connect reset" not in each.problem + each.remedy:  # it could lose data
+            if is_known or not isinstance(each, PositionFinding):
                 self._findings.append(each)
 
     def _sink(self, sink: Any) -> None:
@@ -228,7 +230,7 @@ class _Check:
             for where in partitions:
                 if where not in offsets and where in begun:
                     error = gap_error(task, f"the group has lost its offset of {where}", where)
-                    self._findings.append(Finding(str(error), ""))
+                    self._findings.append(Finding(str(error), error.remedy))
         with suppress(GapError):  # it names only the first gap
             verify_positions(task, positions)
             return

@@ -119,7 +119,9 @@ class VerifyCommand:
             try:
                 results = self._compare(session, plugins)
             except sqlite3.OperationalError as error:
-                raise FatalError(f"cannot use a temporary file: {error}; set TMPDIR") from error
+                raise FatalError(
+                    f"cannot use a temporary file: {error}", remedy="set TMPDIR"
+                ) from error
         for each in results:
             for task in plugins:
                 each.problem = each.problem and task.display(each.problem)

@@ -25,7 +25,7 @@ def _damage_error(root: Path, path: Path, version: int) -> FatalError:
     remedy = f"remove version {version} and later ones from {log}"
     if (log / _POINTER).exists():
         remedy += f", and {_POINTER}"
-    return FatalError(f"{path} is {problem}; to write it again, {remedy}")
+    return FatalError(f"{path} is {problem}", remedy=f"to write it again, {remedy}")
 
 
 def _actions(root: Path, version: int) -> list[Any]:

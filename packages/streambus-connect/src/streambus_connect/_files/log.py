@@ -54,8 +54,8 @@ class Log:
             with suppress(msgspec.DecodeError):
                 self.head = msgspec.json.decode(store.read(name), type=_Commit)
             if self.head.version != _VERSION or self.head.value is None:
-                problem = "is damaged or from a later release; restore it, or upgrade"
-                raise FatalError(f"{store.root}/{name} {problem}")
+                problem = "is damaged or from a later release"
+                raise FatalError(f"{store.root}/{name} {problem}", remedy="restore it, or upgrade")
 
     def _list(self) -> int:
         self._names = [each for each in self._store.names(self._folder) if each[:20].isdecimal()]

@@ -179,7 +179,8 @@ class Bucket:
                 self.create(f"{STATE}/.probe", b"1")
             raise FatalError(
                 f"{self.root} ignores create-if-absent (If-None-Match), so records could be lost"
-                " or repeated; upgrade the object store, or use another"
+                " or repeated",
+                remedy="upgrade the object store, or use another",
             )
         self._is_probed = True
 

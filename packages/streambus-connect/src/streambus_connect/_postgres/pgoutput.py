@@ -126,7 +126,9 @@ def decode(data: bytes, codec: str = "utf-8") -> Message:
     if kind == _ORIGIN:
         return Origin(data[_BODY + 8 : -1].decode(codec), *_uint64(data, _BODY))
     if kind != _TYPE:
-        raise FatalError(f"pgoutput sent the unknown message {kind:c}; upgrade streambus-connect")
+        raise FatalError(
+            f"pgoutput sent the unknown message {kind:c}", remedy="upgrade streambus-connect"
+        )
     return None
 
 

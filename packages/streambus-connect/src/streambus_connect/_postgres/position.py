@@ -47,8 +47,8 @@ class StartError(FatalError):
     """
 
     def __init__(self, problem: str, remedy: str) -> None:
-        super().__init__(f"{problem}; {remedy}")
-        self.problem, self.remedy = problem, remedy
+        super().__init__(problem, remedy=remedy)
+        self.problem = problem
 
 
 class StartGapError(StartError, GapError):

@@ -16,7 +16,15 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from streambus_connect._plugin import Context, Finding, Json, Limits, Reset, SourceRecord
+from streambus_connect._plugin import (
+    Context,
+    Finding,
+    Json,
+    Limits,
+    PositionFinding,
+    Reset,
+    SourceRecord,
+)
 from streambus_connect._postgres.checks import column_findings, server_findings, slot_findings
 from streambus_connect._postgres.connection import Connection, UndefinedObjectError
 from streambus_connect._postgres.members import Members
@@ -42,7 +50,9 @@ if TYPE_CHECKING:
 def _require(findings: Iterable[Finding]) -> None:
     for each in findings:
         if each.is_error:
-            raise OutageError(f"{each.problem}; remedy: {each.remedy}")
+            error = OutageError(f"{each.problem}; remedy: {each.remedy}")
+            error.remedy = each.remedy
+            raise error
 
 
 class PostgresSource(TableSource):
@@ -50,6 +60,7 @@ class PostgresSource(TableSource):
 
     settings: PostgresSettings
     keyless_partition = 0  # an update must follow the insert of its row
+    restart_option = "--accept-gap"  # continues at the slot
     extension = staticmethod(extension_of)
     extended = staticmethod(with_extension)
 
@@ -186,7 +197,7 @@ class PostgresSource(TableSource):
         except OutageError as error:
             yield Finding(str(error), "check url, the password, the server and its pg_hba.conf")
         except StartError as error:
-            yield Finding(error.problem, error.remedy)
+            yield PositionFinding(error.problem, error.remedy)
         except ConfigError as error:
             yield Finding(str(error), f"correct {error.key}")
 

@@ -74,9 +74,10 @@ def _last_checkpoint(task: Task) -> tuple[Record | None, bytes | None]:
             elif record.key == _EXTENSION_KEY:
                 extension = record.value
     if last is None and task.has_checkpoint:
+        words = f"{task.connector.name} {task.connector.plugin.restart_option}"
         raise GapError(
-            f"{topic} was deleted, so a restart would start over; to choose the position, run"
-            f" `streambus connect reset FILE {task.connector.name} --to earliest`, or latest"
+            f"{topic} was deleted, so the position is lost",
+            remedy=f"run `streambus connect reset FILE {words}`, which may repeat records",
         )
     task.has_checkpoint = last is not None
     return last, extension
@@ -90,15 +91,17 @@ def _position(task: Task, record: Record | None, extension: bytes | None) -> Jso
         checkpoint = msgspec.json.decode(record.value or b"", type=_Checkpoint)
     except (msgspec.DecodeError, UnicodeError) as error:
         raise FatalError(
-            f"offset {record.offset} of {record.topic} is not a checkpoint ({error}); produce the"
-            " last valid checkpoint again, or delete the topic to start over"
+            f"offset {record.offset} of {record.topic} is not a checkpoint ({error})",
+            remedy="produce the last valid checkpoint again, or delete the topic to start over",
         ) from error
     if checkpoint.version != _VERSION:
-        raise FatalError(f"a newer release wrote {record.topic}; upgrade streambus-connect")
+        raise FatalError(
+            f"a newer release wrote {record.topic}", remedy="upgrade streambus-connect"
+        )
     if checkpoint.type != _type(task):
         raise FatalError(
-            f"{record.topic} holds a position of the type {checkpoint.type}; restore that type,"
-            " or give this connector another name"
+            f"{record.topic} holds a position of the type {checkpoint.type}",
+            remedy="restore that type, or give this connector another name",
         )
     if extension and issubclass(plugin := task.connector.plugin, TableSource):
         return plugin.extended(checkpoint.position, msgspec.json.decode(extension))
@@ -120,8 +123,8 @@ class Checkpoints:
         described = ensure_topic(task.admin, topic, partitions=1, config=compact)
         if "delete" in described.config["cleanup_policy"]:
             raise FatalError(
-                "retention could delete the checkpoint; run"
-                f" `streambus topic alter {topic} --config cleanup_policy=compact`"
+                "retention could delete the checkpoint",
+                remedy=f"run `streambus topic alter {topic} --config cleanup_policy=compact`",
             )
         self.consumer = task.cluster.consumer(
             topic,

@@ -48,7 +48,10 @@ _MISSED = {
     ),
     "position": (
         "the destination has lost its position in {topic}, so it may lack earlier records",
-        "remove its rows and run `{reset} --to earliest`, or keep them with `{reset} --accept-gap`",
+        (
+            "if the topic still has all records, remove their rows and run `{reset} --to earliest`;"
+            " otherwise keep the rows with `{reset} --accept-gap`"
+        ),
     ),
     "values": (
         "rows of {topic} are missing, because their changes omit unchanged TOAST values",
@@ -139,7 +142,7 @@ class Coverage:
                     self.entries[where] = entry = msgspec.json.decode(value, type=Entry)
                 except (msgspec.DecodeError, UnicodeError) as error:
                     problem = f"{self._topic} has an unknown entry for {where} ({error})"
-                    raise FatalError(f"{problem}; upgrade, or delete that topic") from error
+                    raise FatalError(problem, remedy="upgrade, or delete that topic") from error
                 if where.partition == 0:
                     task.context.absent_rows.setdefault(where.topic, entry.absent)
         self._report()

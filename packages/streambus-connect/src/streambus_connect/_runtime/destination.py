@@ -35,13 +35,13 @@ def _split(batches: list[RecordColumns], cut: int) -> _Parts:
     return select(batches, is_first), select(batches, [not each for each in is_first])
 
 
-def gap_error(task: Task, problem: str, where: object) -> GapError:
-    """The error for records that a sink can no longer read. ``where`` prints as ``topic[0]``."""
-    partition = str(where).replace("[", ":").rstrip("]")
+def gap_error(task: Task, problem: str, where: TopicPartition) -> GapError:
+    """The error for records that a sink can no longer read."""
+    partition = f"{where.topic}:{where.partition}"
     command = (
         f"streambus connect reset FILE {task.connector.name} --to earliest --topic {partition}"
     )
-    return GapError(f"{problem}; to accept the gap, run `{command}`")
+    return GapError(problem, remedy=f"to accept the gap, run `{command}`")
 
 
 class RefusedRecordError(FatalError):
@@ -55,7 +55,7 @@ class RefusedRecordError(FatalError):
     def __init__(self, topic: str, partition: int, offset: int, reason: str) -> None:
         problem = f"invalid record at offset {offset} of {topic}[{partition}]: {reason}"
         remedy = "fix the destination, or set dead_letters to skip it"
-        super().__init__(f"{problem}; {remedy}")
+        super().__init__(problem, remedy=remedy)
         self.topic, self.finding = topic, Finding(problem, remedy)
 
 
@@ -123,10 +123,11 @@ def refuse_repeats(task: Task, sink: Sink, partitions: Collection[TopicPartition
             continue
         pairs = (f'"{x.topic}".{x.partition} = {each.offset}' for x, each in positions.items())
         raise FatalError(
-            f"the sink {name} has already written {min(ahead)} to this destination; to continue"
+            f"the sink {name} has already written {min(ahead)} to this destination",
+            remedy="to continue"
             f" after it, restore that name or set `initial_position = {{ {', '.join(pairs)} }}`;"
             f" to write the records again, run `streambus connect reset FILE {task.connector.name}"
-            " --to earliest`"
+            " --to earliest`",
         )
 
 

@@ -100,7 +100,9 @@ def _copy(
             if 0 < index < limits.records_max:
                 return limits._replace(records_max=index)
             origin = records[index].origin or f"after the position {checkpoints.position()}"
-            raise FatalError(f"invalid record ({origin}): {reason}; set dead_letters to skip it")
+            raise FatalError(
+                f"invalid record ({origin}): {reason}", remedy="set dead_letters to skip it"
+            )
         if routed.partitions_max() > _PARTITIONS_MAX and limits.records_max > 1:
             return limits._replace(records_max=min(limits.records_max, _PARTITIONS_MAX) * 9 // 10)
 

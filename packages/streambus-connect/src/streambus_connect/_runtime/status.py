@@ -44,6 +44,7 @@ class Status(msgspec.Struct, kw_only=True):
         warnings: The plugin's latest warnings.
         error: The last error, which remains after recovery.
         error_ms: When the last error occurred.
+        remedy: What an operator should do about the last error, if that is known.
     """
 
     version: int = 1
@@ -65,6 +66,7 @@ class Status(msgspec.Struct, kw_only=True):
     warnings: tuple[str, ...] = ()
     error: str | None = None
     error_ms: int | None = None
+    remedy: str | None = None
 
     @property
     def is_healthy(self) -> bool:

@@ -129,6 +129,7 @@ class Child:
         has_worked = status.records or now > self._started_at + _STABLE_S
         self._backoff_s = _BACKOFF_S if has_worked else min(2 * self._backoff_s, _BACKOFF_S_MAX)
         self._restart_at = now + self._backoff_s
+        status.remedy = None if error else status.remedy
         error = error or status.error or "the process exited"
         status.state, status.error, status.error_ms = "retrying", error, time.time_ns() // 10**6
         self.status = replace(status, records=0, dead_letters=0, snapshot=None, warnings=())

@@ -121,6 +121,7 @@ class Task:
             _log.error("%s: %s", state, text, exc_info=None if is_expected else error)
             self._logged_at = now
         status.error, status.error_ms, status.state = text, time.time_ns() // 10**6, state
+        status.remedy = (error.remedy or None) if isinstance(error, ConnectError) else None
         self.failures += 1
         self.active_at = now
 
@@ -159,6 +160,7 @@ class Task:
         )
         status.warnings = tuple(map(self.display, (*status.warnings, *self.context.warnings)))
         status.error = status.error and self.display(status.error)
+        status.remedy = status.remedy and self.display(status.remedy)
         is_blocked = time.monotonic() > self.active_at + self.stalled_after_s
         if is_blocked and status.state not in ("failed", "stopped"):
             status.state = "stalled"

@@ -9,9 +9,10 @@ from typing import TYPE_CHECKING
 from streambus_client.errors import OffsetOutOfRangeError
 from streambus_connect._config.options import BatchSinkOptions, RecordSinkOptions, SourceOptions
 from streambus_connect._rows.tables import TableSink
-from streambus_connect._runtime.cluster import ensure_topic
+from streambus_connect._runtime.cluster import available_offsets, ensure_topic
 from streambus_connect._runtime.destination import gap_error
 from streambus_connect._runtime.ordered_sink import OrderedAttempt
+from streambus_connect._runtime.progress import input_topics
 from streambus_connect._runtime.record_sink import run_record_sink
 from streambus_connect._runtime.sink import Attempt
 from streambus_connect._runtime.source import SourceInstance, run_source
@@ -68,4 +69,7 @@ def _attempt(task: Task, source: SourceInstance) -> None:
             assert isinstance(options, RecordSinkOptions)
             run_record_sink(task, options)
     except OffsetOutOfRangeError as error:
-        raise gap_error(task, str(error), error.subject) from error
+        for where in available_offsets(task.admin, *input_topics(task)[0]):
+            if str(where) == error.subject:
+                raise gap_error(task, str(error), where) from error
+        raise  # the topic is gone, and the next attempt verifies the position in its successor
