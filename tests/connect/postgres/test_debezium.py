@@ -82,7 +82,9 @@ def differences(ours, theirs):
         leaves(json.loads(x.value or "null")) | {"key": x.key} | dict(x.headers or ())
         for x in (ours, theirs)
     )
-    ignored = r"^\.payload\.(ts_|source\.(version|sequence))|__debezium\.context"
+    ignored = (
+        r"^\.payload\.(ts_|source\.(version|sequence))|__debezium\.context|^streambus\.sequence$"
+    )
     ignored += r"|^\.schema.*\.(default|snapshot\.(name|version|parameters))"
     if a.get(".payload.op") == "r":
         ignored += r"|payload\.source\.(ts_|lsn|txId|snapshot)"

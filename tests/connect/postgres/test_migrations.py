@@ -7,6 +7,7 @@ import pytest
 
 from streambus_connect._failure_points import intercepted
 from streambus_connect.errors import OutageError
+from tests.connect import commands
 
 _COLUMNS = """
     select attname, regexp_replace(format_type(atttypid, atttypmod), '^copy.', ''), attnotnull,
@@ -118,3 +119,32 @@ def test_data_of_others_stays_and_an_obstacle_pauses_one_table(followed):
     wait_for_states(followed, *kept)
     assert followed.sql("table copy.shared order by 1") == [(2, None), (9, "theirs")]
     assert followed.sql("table copy.extended") == [(1, "ours", "theirs")]
+
+
+def test_sequences_continue_after_those_of_the_source(followed):
+    followed.both(
+        "create table down (id int primary key generated always as identity (increment -2))"
+    )
+    followed.sql(
+        "create table t (id serial primary key); create table empty (id serial primary key)"
+    )
+    followed.sql("insert into t default values; insert into down default values;" * 3)
+    followed.sql("delete from t where id = 3; insert into down overriding system value values (-9)")
+    wait_until_equal(followed, "t", "down", "empty")
+    pipeline, sinks = followed.pipeline, dict(followed.settings)
+    file = pipeline.file("all", sources={"shop": sinks.pop("shop")}, sinks=sinks)
+    commands.wait_for(pipeline, file, "copy", lag=0)
+
+    def advance(file, *words, code=0):
+        found = commands.rows(pipeline, "sequences", file, "copy", *words, code=code)
+        return [(each["before"], each["after"]) for each in found]
+
+    assert advance(followed.file("copy"), "--dry-run") == [(-1, -11), (None, 1), (None, 3)]
+    assert advance(file) == [(-1, -11), (None, 1), (None, 4)]
+    insert = "insert into copy.{} default values returning id"
+    assert [followed.sql(insert.format(x))[0][0] for x in ("down", "empty", "t")] == [-11, 1, 4]
+    followed.stop("copy")
+    followed.sql("delete from copy.t; insert into t values (0)")
+    pipeline.records("shop.public.t", 3)
+    assert advance(file, code=7) == [(-13, -13), (2, 2), (5, 5)]
+    assert "not a sql sink" in commands.connect(pipeline, "sequences", file, "shop", code=2)

@@ -126,6 +126,23 @@ def verify(
 
 
 @app.command()
+def sequences(
+    file: _File,
+    name: Annotated[str, typer.Argument(metavar="NAME", help="A sql sink.")],
+    dry_run: Annotated[bool, typer.Option("--dry-run", help="Only show the change.")] = False,
+    output: _Output = Output.table,
+    brokers: _Brokers = DEFAULT_BROKERS,
+    timeout: _Timeout = 10,
+) -> int:
+    """Advance the sequences of a sql sink's tables, so that an application can move to them."""
+    from streambus_connect._commands.sequences import set_sequences
+    from streambus_connect._commands.session import Session
+
+    with exit_on_error(), Session(file, [], brokers, timeout) as session:
+        return set_sequences(session, name, output, dry_run=dry_run)
+
+
+@app.command()
 def reset(
     file: _File,
     name: Annotated[str, typer.Argument(metavar="NAME", help="A stopped or failed connector.")],

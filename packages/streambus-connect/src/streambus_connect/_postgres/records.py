@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import json
 import re
+from functools import lru_cache
 from typing import TYPE_CHECKING, get_args
 
 import msgspec
@@ -23,7 +24,7 @@ from streambus_connect._postgres.pgoutput import (
 )
 from streambus_connect._postgres.settings import OutboxColumn, PostgresSettings
 from streambus_connect._postgres.values import encoding_of, fields
-from streambus_connect._rows.changes import placeholders
+from streambus_connect._rows.changes import SEQUENCE_HEADER, placeholders
 from streambus_connect._version import __version__
 
 if TYPE_CHECKING:
@@ -53,6 +54,20 @@ def transaction_members(
     place = (_encode(origin.name), _encode(origin.lsn)) if origin else (b"null", b"null")
     template = b'%b,"origin":%b,"origin_lsn":%b,"snapshot":%b,"sequence":"[\\"%d\\",\\"'
     return template % (time_members(time_us), *place, kind, previous_lsn)
+
+
+@lru_cache(maxsize=1)
+def _transaction_place(stamp: bytes, now: bytes) -> tuple[int, bytes]:
+    """The previous commit's LSN, and the times of the commit and the read."""
+    source, envelope = (msgspec.json.decode(b"{%b}" % x) for x in (stamp + b'"', now))
+    return int(source["sequence"].split('"')[1]), b"%d %d" % (source["ts_us"], envelope["ts_us"])
+
+
+def _sequence(change: Change, stamp: bytes, now: bytes) -> tuple[str, bytes]:
+    """The header by which sinks order an unwrapped row as they would its envelope."""
+    previous, times = _transaction_place(stamp, now)
+    position = previous << 64 | (0 if change.op == b"r" else change.lsn)
+    return SEQUENCE_HEADER, b"%d %b" % (position, times)
 
 
 def _struct(members: list[Json], name: str, *, optional: bool = False, **last: Json) -> Json:
@@ -219,15 +234,19 @@ class TableFormat:
     def add(self, batch: Batch, change: Change, stamp: bytes) -> None:
         """Add a change's records, or one invalid record. ``stamp`` describes its transaction."""
         op, lsn, new = change.op, change.lsn, change.new
+        headers = [_sequence(change, stamp, batch.now)] if self._settings.unwrap else None
         try:
             if change.old is None and new is not None:
                 after = self._values(new, is_partial=op != b"r" and UNCHANGED in new)
                 end = batch.now if op == b"r" else self._ending(batch.now, new, after)
                 key, value = self._key(new), self._value(op, None, after, lsn, stamp, end)
-                batch.add(SourceRecord(self._topic, value, key, _Location(self.name, lsn, key)))
+                batch.add(
+                    SourceRecord(self._topic, value, key, _Location(self.name, lsn, key), headers)
+                )
             else:
                 for record in self._replace(change, stamp, batch.now):
-                    batch.add(record)
+                    merged = headers and [*(record.headers or ()), *headers]
+                    batch.add(record._replace(headers=merged) if merged else record)
         except ValueError as error:
             texts = dict(zip(self._names, new or change.old or (), strict=True))
             key = _escaped({name: texts[name] for name in self.key})

@@ -18,6 +18,9 @@ Row: TypeAlias = dict[str, Any]
 Origin: TypeAlias = tuple[str, int, int]
 """A record's topic, partition and offset."""
 
+SEQUENCE_HEADER = "streambus.sequence"
+"""Orders rows that have no envelope: a number, and optionally an envelope's two times."""
+
 to_json = msgspec.json.Encoder(decimal_format="number").encode
 
 _TEXT = "__debezium_unavailable_value"

@@ -249,14 +249,14 @@ class Destination:
             for batch in select(batches, is_invalid):
                 for record in batch.records():
                     with failure_points("dead letter"):
-                        self._dead_letter(topic, record, reasons[record[:3]])
+                        self.dead_letter(topic, record, reasons[record[:3]])
             return [], select(batches, [not each for each in is_invalid])
         if is_invalid[0]:
             raise RefusedRecordError(*ids[0], reasons[ids[0]])
         cut = is_invalid.index(True) if any(is_invalid) else len(ids) // 2
         return _split(batches, cut)
 
-    def _dead_letter(self, topic: str, record: Record, reason: str) -> None:
+    def dead_letter(self, topic: str, record: Record, reason: str) -> None:
         """Write a dead letter before the position passes its record, so a crash can repeat it."""
         connector = self._task.connector
         forms = dead_letter_forms(record, connector.group, 1, connector.redact(reason))

@@ -11,6 +11,7 @@ Rules:
 
 from __future__ import annotations
 
+import re
 from collections import deque
 from functools import partial
 from heapq import heapify, heappop, heappushpop
@@ -19,6 +20,7 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from streambus_client import RecordColumns
+from streambus_connect._rows.changes import SEQUENCE_HEADER
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Sequence
@@ -43,6 +45,7 @@ _decode_envelope = msgspec.json.Decoder(_Envelope).decode
 _decode_sequence = msgspec.json.Decoder(tuple[int | None, int | None], strict=False).decode
 _new_batch = partial(tuple.__new__, RecordColumns)  # the constructor is a slow Python function
 _NO_SOURCE = _Source()
+_SEQUENCE = re.compile(rb"(\d{1,39})(?: (\d{1,19}) (\d{1,19}))?").fullmatch
 
 
 class Stamp(msgspec.Struct, gc=False):
@@ -80,9 +83,13 @@ class Stamp(msgspec.Struct, gc=False):
 
 
 def record_stamps(batch: RecordColumns) -> list[Stamp]:
-    """The stamps of records that have only their timestamps."""
+    """The stamps of records without an envelope, whose position a header may give."""
     records = zip(batch.timestamps_ms, batch.values, strict=True)
-    return [Stamp(batch.partition, time_ms, value is None) for time_ms, value in records]
+    stamps = [Stamp(batch.partition, time_ms, value is None) for time_ms, value in records]
+    for stamp, headers in zip(stamps, batch.headers or (), strict=False):
+        if found := _SEQUENCE(dict(headers).get(SEQUENCE_HEADER) or b""):
+            stamp.position, stamp.committed_us, stamp.read_us = map(int, found.groups(b"0"))
+    return stamps
 
 
 def envelope_stamps(batch: RecordColumns, texts: Sequence[bytes | str | None]) -> list[Stamp]:

@@ -12,15 +12,20 @@ import time
 from typing import TYPE_CHECKING
 
 from streambus_client import TopicPartition, decode_payloads
+from streambus_connect._rows.reader import origins_of
 from streambus_connect._runtime.cluster import available_offsets
+from streambus_connect._runtime.destination import RefusedRecordError
 from streambus_connect._runtime.order import Merger, Stamp, envelope_stamps, record_stamps
+from streambus_connect._runtime.positions import select
 from streambus_connect._runtime.progress import group_partitions
+from streambus_connect._runtime.replays import original_timestamp_ms
 from streambus_connect._runtime.sink import Attempt, size_bytes
+from streambus_connect._runtime.superseded import ReplayJudge, Verdict
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
-    from streambus_client import Producer, RecordColumns
+    from streambus_client import Producer, Record, RecordColumns
     from streambus_connect._config.options import BatchSinkOptions
     from streambus_connect._plugin import Sink
     from streambus_connect._runtime.task import Task
@@ -33,6 +38,10 @@ _MERGE_S_MIN, _MERGE_S_MAX = 0.025, 0.2
 _FETCH_WAIT_MS = 100
 """A resumed partition waits for the fetch that is in flight."""
 _SURVEY_S_MIN, _SURVEY_S_MAX = 1, 10
+_DOUBTS = {
+    "partly": "later records have changed some of its fields",
+    "unknown": "its original has expired, so its row may be newer",
+}
 
 
 class OrderedAttempt(Attempt):
@@ -164,6 +173,33 @@ class OrderedAttempt(Attempt):
         self._task.blocked_topics = blocked | {each.topic for each in self._deferred}
         if self._mergers:
             self._schedule_merge()
+
+    def _wanted(self, batches: list[RecordColumns]) -> list[RecordColumns]:
+        batches, skipped = super()._wanted(batches), set()
+        replays: dict[str, list[Record]] = {}
+        for batch in batches:
+            if any(x == "streambus.replay.group" for y in batch.headers or () for x, _ in y):
+                found = (x for x in batch.records() if original_timestamp_ms(x) is not None)
+                replays.setdefault(batch.topic, []).extend(found)
+        for records in filter(None, replays.values()):
+            judge = ReplayJudge(self._task, self._sink, self._stamps)
+            for record, verdict in judge.verdicts(records, self._coverage.entries):
+                if verdict != "current":
+                    self._skip_replay(record, verdict)
+                    skipped.add(record[:3])
+        if not skipped:
+            return batches
+        return select(batches, [each not in skipped for each in origins_of(batches)])
+
+    def _skip_replay(self, record: Record, verdict: Verdict) -> None:
+        """A replay that may hold values which the table lacks becomes a dead letter again."""
+        if verdict == "superseded":
+            self._task.context.warn(f"replays in {record.topic} were skipped: their rows are newer")
+            return
+        reason = f"the replay cannot be applied: {_DOUBTS[verdict]}"
+        if self._options.dead_letters is None:
+            raise RefusedRecordError(*record[:3], reason)
+        self._destination.dead_letter(self._options.dead_letters, record, reason)
 
     def _survey(self) -> None:
         """Find partitions that were added, and commit the progress of other topics' owners."""

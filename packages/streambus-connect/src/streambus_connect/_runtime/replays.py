@@ -24,6 +24,14 @@ def is_foreign_replay(record: Record, group: str) -> bool:
     return topic == record.topic.encode()
 
 
+def original_timestamp_ms(record: Record) -> int | None:
+    """The timestamp of the record that a replay repeats; None for any other record."""
+    headers = dict(record.headers)
+    text = headers.get("streambus.replay.timestamp") or b""
+    is_here = headers.get("streambus.replay.topic") in (None, record.topic.encode())
+    return int(text) if is_here and text.isdigit() and len(text) < 19 else None
+
+
 def without_foreign_replays(batches: list[RecordColumns], group: str) -> list[RecordColumns]:
     """Remove the records that were replayed for other groups."""
     kept = []

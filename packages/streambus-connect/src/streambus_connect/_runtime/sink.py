@@ -207,6 +207,9 @@ class Attempt:
         with suppress(PartitionLostError):
             self._consumer.commit()
 
+    def _wanted(self, batches: list[RecordColumns]) -> list[RecordColumns]:
+        return without_foreign_replays(batches, self._task.connector.group)
+
     def _flush(self) -> None:
         if self._consumer.assignment():
             offsets = self._offsets()
@@ -215,7 +218,7 @@ class Attempt:
                 for where, position in self._read.items()
                 if position.offset
             }
-            batches = without_foreign_replays(self._buffer, self._task.connector.group)
+            batches = self._wanted(self._buffer)
             try:
                 self._destination.write(batches, target)
             finally:  # the records before an invalid one are written

@@ -17,6 +17,7 @@ from streambus_connect._rows.comparison import (
 )
 from streambus_connect._rows.reader import MALFORMED, from_json
 from streambus_connect._sql.database import Column, Database, Table, quoted
+from streambus_connect._sql.ownership import Ownership
 from streambus_connect._sql.sink import SqlSink
 from streambus_connect._sql.values import converter
 from streambus_connect._sql.writer import Writer
@@ -146,6 +147,7 @@ class ComparedSqlSink(SqlSink, ComparedSink):
         """Delete rows without triggers, since a cascade could reach those of other writers."""
         with self._whole(copy.topic, at) as (database, table):
             condition, values = self._where(database, copy, identities)
-            database.execute(f"DELETE FROM {self._stored(copy)} WHERE {condition}", values)
+            done = database.execute(f"DELETE FROM {self._stored(copy)} WHERE {condition}", values)
+            Ownership(database, self._offsets).add_rows(table.name, -done.rowcount)
             if table.has_triggers:
                 database.execute("SET LOCAL session_replication_role TO DEFAULT")

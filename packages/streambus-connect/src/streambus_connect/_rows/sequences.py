@@ -1,0 +1,43 @@
+"""The sequences that supply a PostgreSQL database's columns, for a cutover. Pure."""
+
+from __future__ import annotations
+
+from msgspec import Struct
+
+SEQUENCES = """
+    SELECT n.nspname AS schema, t.relname AS table, attname AS column, t.oid,
+        seqrelid::regclass::text AS name, seqincrement AS increment,
+        CASE WHEN has_sequence_privilege(seqrelid, 'SELECT, USAGE')
+            THEN coalesce(pg_sequence_last_value(seqrelid), seqstart - seqincrement) END AS last
+    FROM (
+        SELECT refobjid, refobjsubid, objid FROM pg_depend
+        WHERE classid = 'pg_class'::regclass AND refclassid = classid AND deptype IN ('a', 'i')
+        UNION SELECT adrelid, adnum, refobjid FROM pg_attrdef d
+        JOIN pg_depend ON (classid, objid, refclassid) = (d.tableoid, d.oid, 'pg_class'::regclass)
+    ) uses (attrelid, attnum, seqrelid)
+    JOIN pg_sequence USING (seqrelid) JOIN pg_attribute USING (attrelid, attnum)
+    JOIN pg_class t ON t.oid = attrelid JOIN pg_namespace n ON n.oid = t.relnamespace
+    WHERE t.relpersistence <> 't' ORDER BY 1, 2, attnum
+"""
+
+
+class Sequence(Struct):
+    """A sequence and one of its columns.
+
+    Attributes:
+        schema: The table's schema.
+        table: The table's name.
+        column: The column's name.
+        oid: The table's OID.
+        name: The sequence's name as SQL.
+        increment: Its step, which may be negative.
+        last: The value before its next one; None without the privilege to read it.
+    """
+
+    schema: str
+    table: str
+    column: str
+    oid: int
+    name: str
+    increment: int
+    last: int | None

@@ -1,0 +1,82 @@
+"""What follow_migrations may change, with definitions that are given directly."""
+
+import pytest
+
+from streambus_client import TopicPartition
+from streambus_connect._rows.definitions import ColumnType, SourceColumn, TableDefinition
+from streambus_connect._rows.tables import MigrationError, TableId
+from streambus_connect._sql.column_types import is_one_expression
+from streambus_connect.errors import ConflictError
+
+ID, V = SourceColumn(1, "id", ColumnType("int4")), SourceColumn(2, "v", ColumnType("numeric"))
+
+
+def migrate(target, *columns, topic="t", is_replaced=False, **more):
+    sink = target.sink
+    sink.source_tables = {topic: TableId("shop", "public", "t")}
+    sink.definitions = {topic: TableDefinition(1, columns, ("id",), **more)}
+    return sink.migrate(topic, sink.positions([TopicPartition(topic, 0)]), is_replaced=is_replaced)
+
+
+def write(target, **row):
+    target.write({"op": "c", "after": row}, keys=[{"id": row["id"]}])
+
+
+@pytest.fixture(autouse=True)
+def _followed(target):
+    target.open(mode="cdc", follow_migrations=True)
+    migrate(target, ID, V)
+    write(target, id=1, v="0")
+    write(target, id=1, v="1.5")
+
+
+@pytest.mark.parametrize("other", ["insert into t values (2, 2)", "alter table t add x int", ""])
+def test_only_the_sinks_own_data_is_dropped(target, other):
+    target.sql(other)
+    assert target.sink.facts("t").is_exclusive == (not other)
+    migrate(target, ID)
+    assert (1.5 in target.rows()[0]) == ("insert" in other)
+    assert bool(migrate(target, ID, fate="dropped")) == bool(other)
+    assert target.sql("select to_regclass('t') is not null") == [(bool(other),)]
+
+
+def test_conversion_loses_values_only_before_a_snapshot(target):
+    whole = SourceColumn(2, "v", ColumnType("int4"))
+    with pytest.raises(MigrationError, match="would change"):
+        migrate(target, ID, whole)
+    migrate(target, ID, whole, is_replaced=True)
+    assert target.rows() == [(1, None)]
+
+
+def test_sql_remedies_resolve_a_taken_name_and_a_missing_extension(target):
+    target.sql("alter table t add x int default 7")
+    added = SourceColumn(3, "x", ColumnType("citext", "extensions", extension="citext"))
+    for problem in ("needs the name", "needs the type"):
+        with pytest.raises(MigrationError, match=problem) as caught:
+            migrate(target, ID, V, added)
+        target.sql(caught.value.finding.remedy)
+    migrate(target, ID, V, added)
+    assert target.rows() == [(1, 1.5, 7, None)]
+
+
+def test_records_that_are_newer_than_the_definition_wait(target):
+    for row in ({"id": 2, "new": 1}, {"id": 2**40}):
+        with pytest.raises(MigrationError):
+            write(target, **row)
+    with pytest.raises(MigrationError, match="lacks the key"):
+        target.write({"op": "c", "after": {"id": 1}})
+
+
+def test_former_owner_second_topic_and_lost_table_are_refused(target):
+    with pytest.raises(ConflictError):
+        target.sink.migrate("t", {}, is_replaced=False)
+    with pytest.raises(MigrationError, match="follows t"):
+        migrate(target, ID, topic="other.t")
+    target.sql("drop table t")
+    with pytest.raises(MigrationError, match="lack earlier rows"):
+        migrate(target, ID, V)
+
+
+def test_expression_stays_within_its_column():
+    assert is_one_expression("""("a)" || 'it''s; (\\'::text)""")
+    assert not any(map(is_one_expression, ["1), (2", "(1", "1 --", "$$", "E'\\''", "1; 2"]))
