@@ -64,6 +64,26 @@ def test_tail_during_rotation(pipeline):
     assert len({each.key for each in pipeline.records("t")}) == 1
 
 
+def test_tail_with_records_that_span_rotations(pipeline):
+    def write(numbers):
+        if numbers.start % 40:
+            log.rename(f"{log}.{numbers.start}")
+        with log.open("a") as file:
+            file.writelines(f"{each}\n#\n" for each in numbers)
+
+    (log := pipeline.folder / "app.log").write_text("#\n")
+    rule = {"multiline_start": "#", "multiline_timeout_ms": "1h", "origin_headers": True}
+    crash_test_source(
+        pipeline.source(type="tail", paths=["*.log"], topic="t", **rule),
+        pipeline.address,
+        topic="t",
+        write=write,
+        number_of=lambda record: int(record.value.partition(b"#\n")[2]),
+        **LIMITS,
+    )
+    assert pipeline.records("t")[1].header("streambus.file.offset") == "4"
+
+
 def test_schedule(pipeline):
     def number_of(record):
         return int(datetime.fromisoformat(record.header("streambus.tick")).timestamp()) - now_s - 1

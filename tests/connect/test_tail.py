@@ -3,19 +3,25 @@
 import bz2
 import ctypes
 import gzip
+import io
 import json
 import lzma
 import os
 import resource
 import shutil
+import socket
 import subprocess
+import sys
 import time
 import tracemalloc
+import zipfile
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import nullcontext
 from pathlib import Path
 from random import Random
+from types import SimpleNamespace
 
+import cramjam
 import msgspec
 import psutil
 import pytest
@@ -24,6 +30,7 @@ from streambus_connect import Context, Limits, Reset
 from streambus_connect._tail.source import TailSettings, TailSource
 from streambus_connect.errors import ConfigError, FatalError, GapError
 from tests.connect.commands import connect
+from tests.connect.postgres.test_rollback import former  # noqa: F401 - a fixture
 from tests.support.waiting import wait_until
 
 LOG = Path("app.log")
@@ -236,6 +243,27 @@ def test_logrotate_loses_and_repeats_nothing(tail, pause, mode):
     assert list(map(int, lines + tail.lines())) == list(range(10))
 
 
+def zipped(*contents):
+    with zipfile.ZipFile(packed := io.BytesIO(), "w", zipfile.ZIP_DEFLATED) as archive:
+        for number, content in enumerate(contents):
+            archive.writestr(f"var/log/{number}", content)
+    return packed.getvalue()
+
+
+def two_frames(codec):
+    return lambda data: bytes(codec.compress(data[:3])) + bytes(codec.compress(data[3:]))
+
+
+COMPRESSORS = {
+    ".gz": gzip.compress,
+    ".bz2": bz2.compress,
+    ".xz": lzma.compress,
+    ".zst": two_frames(cramjam.zstd),
+    ".lz4": two_frames(cramjam.lz4),
+    ".zip": zipped,
+}
+
+
 class Rotator:
     """Rotates as logrotate does. It yields between its steps."""
 
@@ -263,7 +291,7 @@ class Rotator:
             yield from self._compress(Path(self.name % 1))
 
     def _compress(self, path):
-        data = {".gz": gzip, ".bz2": bz2, ".xz": lzma}[self.suffix].compress(path.read_bytes())
+        data = COMPRESSORS[self.suffix](path.read_bytes())
         for part in (data[:20], data[20:]):
             append(part, f"{path}{self.suffix}")
             yield
@@ -276,6 +304,9 @@ ROTATIONS = {
     "compress": {"suffix": ".gz"},
     "bzip2": {"suffix": ".bz2"},
     "xz": {"suffix": ".xz"},
+    "zstd": {"suffix": ".zst"},
+    "lz4": {"suffix": ".lz4"},
+    "zip": {"suffix": ".zip"},
     "compress with a new time": {"suffix": ".gz", "keeps_time": False},
     "delaycompress": {"suffix": ".gz", "delay": 1},
     "copytruncate compress": {"by": "copy", "suffix": ".gz"},
@@ -321,11 +352,12 @@ def test_rotations_on_disk_are_read_once_in_order(tail, pause, clock, mode, seed
     assert tail.lines() + tail.lines() == tail.states() == []
 
 
-def test_large_compressed_rotation_is_resumed_at_its_offset(tail):
+@pytest.mark.parametrize("suffix", [".gz", ".zst", ".lz4", ".zip"])
+def test_large_compressed_rotation_is_resumed_at_its_offset(tail, suffix):
     written = [b"%0100d" % each for each in range(12_000)]
     append(b"\n".join(written))
     lines = tail.lines(10)
-    list(Rotator(suffix=".gz").steps())
+    list(Rotator(suffix=suffix).steps())
     for _ in range(3):
         tail.stop()
         lines += tail.lines(1000) + tail.lines(3500)
@@ -652,7 +684,7 @@ def test_position_of_another_host_needs_its_files(tail):
     with pytest.raises(FatalError, match=r"host web2.*reset"):
         tail.create().open(tail.position | {"host": "web2"})
     with pytest.raises(FatalError, match="newer release"):
-        tail.create().open({"version": 3})
+        tail.create().open({"version": 2})
 
 
 @pytest.mark.parametrize(("action", "expected"), [("earliest", [b"1", b"23"]), ("latest", [b"23"])])
@@ -755,3 +787,148 @@ def test_reopening_reads_uncommitted_lines_of_a_deleted_file_again(tail):
     LOG.unlink()
     tail.source.open(committed)
     assert tail.lines() == [b"2"]
+
+
+@pytest.mark.parametrize("suffix", COMPRESSORS)
+@pytest.mark.parametrize("is_cut", [False, True])
+def test_misnamed_rotation_is_read_and_a_cut_one_is_a_possible_gap(tail, suffix, is_cut):
+    append(b"1\n")
+    tail.read()
+    tail.stop()
+    append(COMPRESSORS[suffix](b"1\n2\n3\n")[: -5 if is_cut else None], "app.log.1.gz")
+    LOG.unlink()
+    expected = ([], {"possible_gap"}) if is_cut else ([b"2", b"3"], set())
+    assert (tail.lines(), set(tail.states())) == expected
+
+
+FORMER_READ = """
+import json, pathlib, sys
+from streambus_connect import Context, Limits
+from streambus_connect._tail.source import TailSettings, TailSource, __file__ as path
+assert ".zip" in path
+tail = TailSource(TailSettings(paths=("*.log",), topic="t"), Context("", pathlib.Path.cwd(), None))
+tail.open(json.loads(sys.argv[1]))
+records, position = tail.read(Limits())
+print(json.dumps([[int(each.value) for each in records], position]))
+"""
+
+
+def test_rollback_continues_after_a_possible_gap(tail, former, monkeypatch):  # noqa: F811 - a fixture
+    append(b"1\n")
+    append(b"2\n", "b.log")
+    tail.read()
+    tail.stop()
+    list(Rotator(suffix=".gz").steps())
+    Path("b.log").write_bytes(b"3\n")
+    append(b"4\n")
+    assert (sorted(tail.lines()), tail.states()) == ([b"3", b"4"], ["possible_gap"])
+    tail.stop()
+    append(b"5\n", "b.log")
+    monkeypatch.setenv("PYTHONPATH", str(former))
+    command = [sys.executable, "-c", FORMER_READ, json.dumps(tail.position)]
+    numbers, tail.position = json.loads(subprocess.check_output(command, timeout=120))
+    append(b"6\n")
+    assert (numbers, tail.lines()) == ([5], [b"6"])
+
+
+JOINED = {"multiline_start": "^#", "multiline_timeout_ms": 10**9}
+
+
+@pytest.mark.parametrize(
+    "rule",
+    [{"multiline_start": "^[éö]"}, {"multiline_continuation": r"^\s|^$"}, {"multiline_end": ";$"}],
+)
+def test_multiline_records_stay_whole_byte_by_byte(tail, pause, rule):
+    """fluent/fluent-bit#11265: buffered text was lost at a restart."""
+    tail.settings, lines = rule | {"multiline_timeout_ms": 10**9}, []
+    for byte in "\ufeff orphan;\né\r\n\n a;\r\nö;\nö\n".encode() + b" \xff\n":
+        append(bytes([byte]))
+        lines += tail.lines()
+        pause()
+    assert [each.decode() for each in lines] == [" orphan;", "é\n\n a;", "ö;"]
+
+
+def test_multiline_timeout_counts_from_the_last_line(tail, monkeypatch):
+    tail.settings, now = {"multiline_start": "^#"}, 0
+    with monkeypatch.context() as patch:
+        patch.setattr(
+            "streambus_connect._tail.multiline.time", SimpleNamespace(monotonic=lambda: now)
+        )
+        for line in (b"#\n", b"a\n", b"b\n", b""):
+            append(line)
+            assert tail.lines() == []
+            now += 4
+        assert tail.lines() == [b"#\na\nb"]
+        append(b"late\n#\n")
+        assert tail.lines() == [b"late"]
+
+
+def test_multiline_size_limit_drops_nothing(tail):
+    tail.settings, long = JOINED | {"multiline_bytes_max": 6}, b"x" * 300_000
+    append(b"#\n1\n2\n3\n%b\n#\n%b\n#\n4\n#\n" % (long, b"y" * 2**24))
+    found = [each.error or each.value for each in tail.read() + tail.read()]
+    assert found == [b"#\n1\n2", b"3", long, b"#", "the line has 16 MiB or more", b"#\n4"]
+    assert tail.warned("split")
+
+
+def test_multiline_records_cross_chunks_of_a_compressed_rotation(tail):
+    tail.settings = JOINED | {"multiline_bytes_max": 2000}
+    written = [b"#%d" % each + b"\n%0300d" % each * 3 for each in range(1000)]
+    append(b"\n".join(written))
+    lines = tail.lines(1)
+    tail.stop()
+    list(Rotator(suffix=".zst").steps())
+    append(b"#\n")
+    assert lines + tail.lines() == written
+
+
+@pytest.mark.parametrize("mode", ROTATIONS)
+@pytest.mark.parametrize("seed", range(3))
+def test_multiline_records_survive_rotations_and_crashes(tail, clock, mode, seed):
+    """elastic/beats#47336, fluent/fluent-bit#3538: a rotation split a record."""
+    tail.paths, tail.settings = ("app.log",), JOINED | {"rotated_folders": ("../archive", "old")}
+    random, rotator = Random(seed), Rotator(**ROTATIONS[mode])
+    append(text := b"#a\n#b\n")
+    lines = tail.lines()
+    for number in range(30):
+        append(line := random.choice([b"#", b" ", b" "]) + b"%d\n" % number)
+        text += line
+        action, committed = random.choice(["rotate", "read", "read", "crash"]), tail.position
+        if action == "rotate":
+            at = LOG.stat().st_mtime_ns
+            wait_until(lambda at=at: LOG.touch() or LOG.stat().st_mtime_ns > at, pause_s=0.001)
+            list(rotator.steps())
+        elif action == "read":
+            lines += tail.lines(random.choice([1, 50]))
+            clock.shift(random.choice([0, 60]))
+        else:
+            tail.read()
+            tail.stop()
+            tail.position = committed
+    append(b"#\n")
+    assert lines + tail.lines() == [b"#" + each[:-1] for each in text.split(b"#")[1:]]
+    assert tail.states() == []
+
+
+def test_unfinished_first_record_is_not_repeated_by_a_replacement(tail):
+    tail.settings, lines = JOINED, []
+    for content in (b"#\n", b"#\n1\n", b"#\n1\n#\n"):
+        append(content, ".part")
+        Path(".part").rename(LOG)
+        lines += tail.lines()
+    assert lines == [b"#\n1"]
+
+
+@pytest.mark.parametrize(("rule", "offsets"), [({}, [3, 6, 8, 10]), (JOINED, [3, 8])])
+def test_headers_name_host_file_and_offset(tail, rule, offsets):
+    tail.settings = rule | {"origin_headers": True}
+    append("\ufeff#\r\na\n#\n#\n".encode())
+    same = {"streambus.host": socket.gethostname().encode(), "streambus.file": bytes(LOG.resolve())}
+    expected = [same | {"streambus.file.offset": b"%d" % each} for each in offsets]
+    assert [dict(each.headers) for each in tail.read()] == expected
+
+
+@pytest.mark.parametrize(("others", "pattern"), [({}, "("), ({}, "[[:space:]]"), (JOINED, ";")])
+def test_invalid_multiline_pattern_is_named(others, pattern):
+    with pytest.raises(ConfigError, match="multiline_end"):
+        TailSettings(paths=("a",), topic="t", multiline_end=pattern, **others)

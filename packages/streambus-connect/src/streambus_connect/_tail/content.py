@@ -2,20 +2,32 @@
 
 from __future__ import annotations
 
+import errno
 import os
+import sys
+import zipfile
 from importlib import import_module
 from typing import TYPE_CHECKING
 
 from streambus_connect.errors import ConnectError
 
 if TYPE_CHECKING:
-    from typing import BinaryIO
+    from typing import IO
 
 SAMPLE_BYTES = 512
 """How many of the first and of the last bytes that were read identify a file."""
-_MODULES = {".gz": "gzip", ".bz2": "bz2", ".xz": "lzma"}
-"""They are imported on demand, because Python can be built without them."""
-COMPRESSED = (*_MODULES, ".zst", ".lz4", ".zip", ".Z")
+_MODULES = {
+    (b"\x1f\x8b",): "gzip",
+    (b"BZh",): "bz2",
+    (b"\xfd7zXZ",): "lzma",
+    (b"\x04\x22\x4d\x18",): "lz4.frame",
+    # pzstd begins with a skippable frame.
+    (b"\x28\xb5\x2f\xfd", b"\x50\x2a\x4d\x18"): (
+        "compression.zstd" if sys.version_info >= (3, 14) else "backports.zstd"
+    ),
+}
+"""By signature. They are imported on demand, because Python can be built without them."""
+COMPRESSED = (".gz", ".bz2", ".xz", ".zst", ".zstd", ".lz4", ".zip", ".Z")
 
 
 class UnsupportedFileError(ConnectError):
@@ -27,13 +39,31 @@ def plain_name(path: str) -> str:
     return path.rpartition(".")[0] if path.endswith(COMPRESSED) else path
 
 
+def _decompress(raw: IO[bytes]) -> IO[bytes]:
+    """Select the format by content, since logrotate can name any compressor's output ``.gz``."""
+    raw.seek(0)
+    if not (start := os.pread(raw.fileno(), 8, 0)):
+        return raw
+    if start.startswith(b"PK"):
+        with zipfile.ZipFile(raw) as archive:
+            members = [each for each in archive.infolist() if not each.is_dir()]
+            if len(members) != 1:
+                raise UnsupportedFileError(f"it has {len(members)} files instead of one")
+            return archive.open(members[0])
+    for signatures, module in _MODULES.items():
+        if start.startswith(signatures):
+            stream: IO[bytes] = import_module(module).open(raw)
+            return stream
+    raise UnsupportedFileError("its format is not gzip, bzip2, xz, zstd, lz4 or zip")
+
+
 class Archive:
     """A compressed file. It keeps the bytes around the last read, since a rewind starts over."""
 
     def __init__(self, path: str, descriptor: int) -> None:
         self._path = path
         self._raw = os.fdopen(descriptor, "rb", closefd=False)
-        self._stream: BinaryIO | None = None
+        self._stream: IO[bytes] | None = None
         self._head = self._window = b""
         self._start = 0  # of the window, which ends at the stream's position
 
@@ -45,20 +75,17 @@ class Archive:
 
     def pread(self, size: int, offset: int) -> bytes:
         """Read like `os.pread`, or raise `UnsupportedFileError`."""
-        if (module := _MODULES.get(self._path.removeprefix(plain_name(self._path)))) is None:
-            raise UnsupportedFileError(f"{self._path} is not compressed with gzip, bzip2 or xz")
         try:
             if self._stream is None:
-                stream: BinaryIO = import_module(module).open(self._raw)
-                self._stream = stream
-                self._head = self._window = stream.read(SAMPLE_BYTES)
+                self._stream = _decompress(self._raw)
+                self._head = self._window = self._stream.read(SAMPLE_BYTES)
             return self._read(self._stream, offset, offset + size)
         except Exception as error:  # each library has its own classes for damaged input
-            if isinstance(error, OSError) and error.errno:
-                raise
+            if isinstance(error, OSError) and error.errno not in (None, errno.EINVAL):
+                raise  # EINVAL comes from a seek to a damaged offset in a zip file
             raise UnsupportedFileError(f"{self._path} cannot be decompressed ({error})") from error
 
-    def _read(self, stream: BinaryIO, offset: int, stop: int) -> bytes:
+    def _read(self, stream: IO[bytes], offset: int, stop: int) -> bytes:
         if stop <= SAMPLE_BYTES:
             return self._head[offset:stop]
         start, end = max(offset - SAMPLE_BYTES, 0), self._start + len(self._window)

@@ -13,7 +13,7 @@ from contextlib import closing, suppress
 from functools import partial
 from itertools import accumulate, repeat
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from xxhash import xxh3_64_hexdigest
 
@@ -40,7 +40,31 @@ _DEFAULTS = [repeat(SourceRecord._field_defaults[name]) for name in SourceRecord
 _new_record = partial(tuple.__new__, SourceRecord)  # the constructor is a slow Python function
 
 
-class _Origin(tuple[str, int]):
+class Chunk(NamedTuple):
+    """The content after a cursor.
+
+    Attributes:
+        data: The bytes.
+        is_last: Whether they reach the end of the file.
+        is_final: Whether the file is no longer written, so that its last line needs no ending.
+        skipped_bytes: The length of a leading hole, BOM or part of an oversized line.
+        is_oversized: Whether an oversized line begins here.
+        samples: The first and the last bytes before the cursor.
+        status: The file's status after the read.
+    """
+
+    data: bytes
+    is_last: bool
+    is_final: bool
+    skipped_bytes: int
+    is_oversized: bool
+    samples: tuple[bytes, bytes]
+    status: os.stat_result
+
+
+class Origin(tuple[str, int]):
+    """A record's file, and the offset of its first byte."""
+
     __slots__ = ()
 
     def __str__(self) -> str:
@@ -83,6 +107,7 @@ class TailedFile:
     Attributes:
         descriptor: -1 while the file is closed.
         has_unread: Whether `read` may find more lines.
+        has_incomplete_line: Whether the last read has found only a line without an ending.
         is_rotated: Whether the file has left the cursor's name.
         is_detached: Whether only the descriptor still leads to the file.
         copy_inode: The inode of a detached file's copy, once that is found.
@@ -92,6 +117,7 @@ class TailedFile:
         self.cursor = cursor
         self.descriptor = -1
         self.has_unread = self.is_rotated = self.is_detached = self._is_quiet = False
+        self.has_incomplete_line = False
         self.copy_inode: int | None = None
         self._archive: Archive | None = None
         self._stamp: tuple[int, ...] = ()
@@ -230,57 +256,78 @@ class TailedFile:
         self.cursor.offset, self.cursor.unread_bytes = offset + end, 0
         self.cursor.fingerprint = xxh3_64_hexdigest(b"".join(self._samples()))
 
-    def read(self, topic: str, key: bytes | None, lines_max: int) -> list[SourceRecord]:
-        """Read the lines of one chunk, and advance the cursor."""
-        cursor, size = self.cursor, _CHUNK_BYTES
+    def peek(self, extra_bytes: int = 0) -> Chunk | None:
+        """Read a chunk without advancing the cursor; None if the file was truncated."""
+        cursor, size = self.cursor, min(_CHUNK_BYTES + extra_bytes, LINE_BYTES_MAX)
         data = self.pread(size, cursor.offset)
         while len(data) == size < LINE_BYTES_MAX and b"\n" not in data and not cursor.is_skipping:
-            data = self.pread(size := 4 * size, cursor.offset)
+            data = self.pread(size := min(4 * size, LINE_BYTES_MAX), cursor.offset)
         status = os.fstat(self.descriptor)
         head, tail = self._samples()  # after the data, to detect a truncation during the read
         if not self.is_intact((head, tail)):
             if self.is_compressed:
                 raise UnsupportedFileError(f"{cursor.path} has changed")
             self.suspend()
-            return []
+            return None
         if not head and _NOT_LINES.match(data):
             raise UnsupportedFileError(f"{cursor.path} is compressed, UTF-16 or UTF-32")
-
-        records = []
+        is_abandoned = self.is_rotated and self._is_quiet and _stamp(status) == self._stamp
+        is_last, is_final = len(data) < size, is_abandoned or self.is_compressed
+        skipped, is_oversized = 0, False
         if cursor.is_skipping:
-            end = data.find(b"\n") + 1
-            used, cursor.is_skipping = end or len(data), not end
+            skipped = data.find(b"\n") + 1 or len(data)
         elif data.startswith(b"\0") and not tail.strip(b"\0"):
             # After a truncation, a writer without O_APPEND leaves a hole at the file's start.
-            used = len(data) - len(data.lstrip(b"\0"))
+            skipped = len(data) - len(data.lstrip(b"\0"))
         elif not head and data.startswith(BOM_UTF8):
-            used = len(BOM_UTF8)
+            skipped = len(BOM_UTF8)
         elif len(data) == LINE_BYTES_MAX and b"\n" not in data:
-            origin, error = _Origin((cursor.path, cursor.offset)), "the line has 16 MiB or more"
-            records = [SourceRecord(topic, b"", key, origin, error=error)]
-            used, cursor.is_skipping = len(data), True
-        else:
-            lines = data.split(b"\n", lines_max)
-            used = len(data) - len(lines.pop())
-            is_abandoned = self.is_rotated and self._is_quiet and _stamp(status) == self._stamp
-            if data and not lines and (is_abandoned or self.is_compressed):
-                lines, used = [data], len(data)
-            offsets = accumulate([len(line) + 1 for line in lines], initial=cursor.offset)
-            origins = map(_Origin, zip(repeat(cursor.path), offsets))
-            if b"\r" in data:
-                lines = [line.removesuffix(b"\r") for line in lines]
-            rows = zip(repeat(topic), lines, repeat(key), origins, *_DEFAULTS, strict=False)
-            records = list(map(_new_record, rows))
+            skipped, is_oversized = len(data), True
+        return Chunk(data, is_last, is_final, skipped, is_oversized, (head, tail), status)
 
+    def skip(self, chunk: Chunk, topic: str, key: bytes | None) -> list[SourceRecord]:
+        """Advance past a chunk's skipped bytes. An oversized line becomes an invalid record."""
+        cursor, data, records = self.cursor, chunk.data, []
+        if cursor.is_skipping:
+            cursor.is_skipping = b"\n" not in data
+        elif chunk.is_oversized:
+            origin, error = Origin((cursor.path, cursor.offset)), "the line has 16 MiB or more"
+            records = [SourceRecord(topic, b"", key, origin, error=error)]
+            cursor.is_skipping = True
+        self.advance(chunk, chunk.skipped_bytes)
+        return records
+
+    def read(self, topic: str, key: bytes | None, lines_max: int) -> list[SourceRecord]:
+        """Read the lines of one chunk, and advance the cursor."""
+        if (chunk := self.peek()) is None:
+            return []
+        if chunk.skipped_bytes:
+            return self.skip(chunk, topic, key)
+        cursor, data = self.cursor, chunk.data
+        lines = data.split(b"\n", lines_max)
+        used = len(data) - len(lines.pop())
+        if data and not lines and chunk.is_final:
+            lines, used = [data], len(data)
+        offsets = accumulate([len(line) + 1 for line in lines], initial=cursor.offset)
+        origins = map(Origin, zip(repeat(cursor.path), offsets))
+        if b"\r" in data:
+            lines = [line.removesuffix(b"\r") for line in lines]
+        self.advance(chunk, used)
+        rows = zip(repeat(topic), lines, repeat(key), origins, *_DEFAULTS, strict=False)
+        return list(map(_new_record, rows))
+
+    def advance(self, chunk: Chunk, used: int) -> None:
+        """Move past the first bytes of a chunk; 0 means that it has no complete line."""
+        cursor, data, status, (head, tail) = self.cursor, chunk.data, chunk.status, chunk.samples
         head += data[: min(used, SAMPLE_BYTES - len(head))]
         tail += data[max(used - SAMPLE_BYTES, 0) : used]
         cursor.offset, cursor.modified_ns = cursor.offset + used, status.st_mtime_ns
         cursor.fingerprint = xxh3_64_hexdigest(head + tail[-SAMPLE_BYTES:])
-        self.has_unread = used > 0 and (used < len(data) or len(data) == size)
+        self.has_unread = used > 0 and (used < len(data) or not chunk.is_last)
+        self.has_incomplete_line = bool(data) and not used
         left_bytes = (
             max(len(data) - used, 1) if self.is_compressed else status.st_size - cursor.offset
         )
         cursor.unread_bytes = max(left_bytes, 0) if self.has_unread else 0
         if not self.has_unread:
             self._close_archive()
-        return records

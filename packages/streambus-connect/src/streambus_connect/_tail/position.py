@@ -14,8 +14,7 @@ from streambus_connect.errors import ConfigError, FatalError
 if TYPE_CHECKING:
     from streambus_connect._plugin import Json
 
-_VERSION, _SUSPECT_VERSION = 1, 2
-"""The second adds ``is_suspect``. It is written only while a cursor needs it."""
+_VERSION = 1
 _NUMBERS_BYTES_MAX = 140
 _Offset = Annotated[int, msgspec.Meta(ge=0)]
 
@@ -36,6 +35,7 @@ class Cursor(msgspec.Struct, array_like=True):
         unread_bytes: How much was last seen after ``offset``; 0 for only an incomplete line.
             For a compressed file, it is positive until the end is read.
         is_suspect: Whether the file is gone, and may have had lines that the source never saw.
+            Release 0.8.0 ignores this element, and treats the file as merely missing.
     """
 
     name: str
@@ -98,16 +98,12 @@ def encode_position(host: str, cursors: list[Cursor]) -> Json:
         [_quote(name), "" if path == name else _quote(path), *numbers] + [True] * is_suspect
         for name, path, *numbers, is_suspect in map(msgspec.structs.astuple, cursors)
     ]
-    version = _SUSPECT_VERSION if any(each.is_suspect for each in cursors) else _VERSION
-    return {"version": version, "host": host, "files": files}
+    return {"version": _VERSION, "host": host, "files": files}
 
 
 def decode_position(position: Json | None) -> TailPosition:
     """Validate a position; raise `FatalError` if it is not one of this release."""
-    if isinstance(position, dict) and position.get("version", _VERSION) not in (
-        _VERSION,
-        _SUSPECT_VERSION,
-    ):
+    if isinstance(position, dict) and position.get("version", _VERSION) != _VERSION:
         raise FatalError("a newer release wrote the position; upgrade streambus-connect")
     try:
         decoded = msgspec.convert(position or {}, TailPosition)

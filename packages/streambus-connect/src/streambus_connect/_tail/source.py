@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import glob
 import os
+import re
 import socket
 import time
 from contextlib import suppress
@@ -26,8 +27,9 @@ from streambus_connect._plugin import (
     SourceRecord,
     TableState,
 )
-from streambus_connect._tail.file import LINE_BYTES_MAX, TailedFile
+from streambus_connect._tail.file import LINE_BYTES_MAX, Origin, TailedFile
 from streambus_connect._tail.listing import matching_files, name_matches
+from streambus_connect._tail.multiline import Joiner, Rule
 from streambus_connect._tail.position import FileStreamOffset, decode_position, encode_position
 from streambus_connect._tail.tracker import Tracker
 from streambus_connect.errors import ConfigError, FatalError, GapError, OutageError
@@ -46,9 +48,42 @@ class TailSettings:
     topic: str
     key: Literal["path", "none"] = "path"
     rotated_folders: tuple[Annotated[str, Meta(pattern=r"^[^\0]+$")], ...] = ()
+    origin_headers: bool = False
+    multiline_start: str | None = None
+    multiline_continuation: str | None = None
+    multiline_end: str | None = None
+    multiline_bytes_max: Annotated[int, Meta(ge=1, le=LINE_BYTES_MAX // 2)] = 512 * 1024
+    multiline_timeout_ms: Annotated[int, Meta(ge=1)] = 5000
 
     def __post_init__(self) -> None:
         check_topic_name("topic", self.topic)
+        self.multiline_rule()
+
+    def multiline_rule(self) -> Rule | None:
+        """The rule that joins lines, if a pattern is set."""
+        rule = None
+        for marks in ("start", "continuation", "end"):
+            if (text := getattr(self, key := f"multiline_{marks}")) is None:
+                continue
+            if rule:
+                raise ConfigError(key, f"excludes multiline_{rule.marks}; remove one")
+            if re.search(r"\[:[a-z]+:\]", text):  # Python would take it for a set of letters
+                raise ConfigError(key, r"has a POSIX class; use Python's syntax, such as \s or \d")
+            try:
+                pattern = re.compile(text)
+            except re.error as error:
+                raise ConfigError(key, f"is an invalid regular expression: {error}") from error
+            rule = Rule(marks, pattern, self.multiline_bytes_max, self.multiline_timeout_ms / 1000)
+        return rule
+
+
+def _with_headers(records: list[SourceRecord]) -> Iterator[SourceRecord]:
+    host = "streambus.host", socket.gethostname().encode()
+    for each in records:
+        assert isinstance(each.origin, Origin)
+        path, offset = each.origin
+        where = ("streambus.file", os.fsencode(path)), ("streambus.file.offset", b"%d" % offset)
+        yield each._replace(headers=(host, *where))
 
 
 def _line_at_characters(path: Path, count: int) -> tuple[int | None, bytes]:
@@ -62,7 +97,7 @@ def _line_at_characters(path: Path, count: int) -> tuple[int | None, bytes]:
 
 
 class TailSource(Source):
-    """Writes each complete line of the matching files as a record."""
+    """Writes each complete line of the matching files as a record, or as part of one."""
 
     settings: TailSettings
     reopens = True
@@ -75,6 +110,8 @@ class TailSource(Source):
         self._warn: Callable[[str], None] = lru_cache(10_000)(context.warn)
         self._folders = [str(Path(each).expanduser()) for each in settings.rotated_folders]
         self._tracker = Tracker(self._patterns, self._folders, self._warn)
+        rule = settings.multiline_rule()
+        self._joiner = rule and Joiner(rule, self._tracker, self._warn)
         self._turns: dict[str, list[TailedFile]] = {}  # files with unread lines, by name
         self._scan_at = 0.0
 
@@ -162,13 +199,15 @@ class TailSource(Source):
         size_bytes = 0
         while self._turns and len(records) < limits.records_max and size_bytes < limits.bytes_max:
             files = self._turns.pop(name := next(iter(self._turns)))
-            file, offset = files[0], files[0].cursor.offset
-            records += self._read_chunk(file, limits.records_max - len(records))
-            size_bytes += file.cursor.offset - offset
-            if file.has_unread:
+            before, count = sum(each.cursor.offset for each in files), len(files)
+            records += self._read_turn(files, limits.records_max - len(records))
+            size_bytes += (used := sum(each.cursor.offset for each in files) - before)
+            files = [each for each in files if each.has_unread or each.cursor.unread_bytes]
+            # An unfinished record, and a file that has moved, wait for the next scan.
+            if files and files[0].has_unread and (used or len(files) < count):
                 self._turns[name] = files
-            elif files[1:] and not file.cursor.unread_bytes:  # else it has moved since the scan
-                self._turns[name] = files[1:]
+        if self.settings.origin_headers:
+            records = list(_with_headers(records))
         self.context.set_tables(self._states())
         return records, self._position()
 
@@ -182,14 +221,23 @@ class TailSource(Source):
                 turns.setdefault(file.cursor.name, []).append(file)
         self._turns = {name: files for name, files in turns.items() if files}
 
-    def _read_chunk(self, file: TailedFile, lines_max: int) -> list[SourceRecord]:
+    def _read_turn(self, files: list[TailedFile], records_max: int) -> list[SourceRecord]:
+        file = files[0]
+        key = os.fsencode(file.cursor.name) if self.settings.key == "path" else None
+        if self._joiner:
+            records = self._joiner.read(files, self.settings.topic, key, records_max)
+        else:
+            records = self._read_chunk(file, key, records_max)
+        if file.is_finished and file.has_incomplete_line:
+            self._warn(_INCOMPLETE.format(file.cursor.path))
+        return records
+
+    def _read_chunk(
+        self, file: TailedFile, key: bytes | None, lines_max: int
+    ) -> list[SourceRecord]:
         with self._tracker.using(file):
             if file.descriptor >= 0 or file.open(file.cursor.path):
-                key = os.fsencode(file.cursor.name) if self.settings.key == "path" else None
-                records = file.read(self.settings.topic, key, lines_max)
-                if file.is_finished and not (records or file.is_compressed):
-                    self._warn(_INCOMPLETE.format(file.cursor.path))
-                return records
+                return file.read(self.settings.topic, key, lines_max)
             file.suspend()
         return []
 
@@ -210,7 +258,7 @@ class TailSource(Source):
         self.open(position)
         for file in [each for each in self._tracker.files if each.has_unread]:
             count = len(problems)
-            self._read_chunk(file, 1)
+            self._read_chunk(file, None, 1)
             if len(problems) == count and not file.is_compressed and self._seek(file):
                 self._warn(_INCOMPLETE.format(file.cursor.path))
         for each in dict.fromkeys(problems):

@@ -300,7 +300,8 @@ class Tracker:
             except (UnsupportedFileError, PermissionError):
                 if file.descriptor >= 0:  # it needs no copy, and this one is the likeliest
                     return path, status
-        if file is newest and cursor.offset and cursor.inode != _NO_INODE:
+        is_comparable = cursor.offset or (file.descriptor >= 0 and cursor.unread_bytes)
+        if file is newest and is_comparable and cursor.inode != _NO_INODE:
             for path, status in self.untracked(regular_files([os.path.realpath(cursor.name)])):
                 if path == cursor.path and file.is_copied_to(path, status, is_whole=True):
                     return path, status
