@@ -634,10 +634,11 @@ def test_unreadable_files_wait_and_do_not_stop_others(tail):
         lines, findings = thread.submit(read).result(60)
     for name in ("a.log", "sub"):
         Path(name).chmod(0o700)
-    assert lines == [b"b.log"]
+    assert (lines, tail.states()) == ([b"b.log"], ["permission_denied", "possible_gap"])
     assert ["a.log" in each.remedy for each in findings if each.is_error] == [True]
     tail.stop()
     assert sorted(tail.lines()) == [b"a.log", b"sub/c.log"]
+    assert tail.states() == []
 
 
 def drop_capabilities():
@@ -861,6 +862,12 @@ def test_multiline_timeout_counts_from_the_last_line(tail, monkeypatch):
         assert tail.lines() == [b"#\na\nb"]
         append(b"late\n#\n")
         assert tail.lines() == [b"late"]
+
+
+def test_multiline_pattern_ignores_color_codes(tail):
+    tail.settings = JOINED
+    append(b"\x1b[1;31m#\x1b[0m\na\n" * 2)
+    assert tail.lines() == [b"\x1b[1;31m#\x1b[0m\na"]
 
 
 def test_multiline_size_limit_drops_nothing(tail):

@@ -11,6 +11,7 @@ Rules:
 from __future__ import annotations
 
 import io
+import re
 import time
 from dataclasses import dataclass
 from itertools import islice
@@ -21,10 +22,11 @@ from streambus_connect._plugin import SourceRecord
 from streambus_connect._tail.file import Chunk, Origin, TailedFile
 
 if TYPE_CHECKING:
-    import re
-    from collections.abc import Callable, Iterable, Iterator
+    from collections.abc import Iterable, Iterator
 
     from streambus_connect._tail.tracker import Tracker
+
+_COLOR = re.compile(rb"\x1b\[[0-9;]*m")
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,7 +35,7 @@ class Rule:
 
     Attributes:
         marks: Whether a matching line is a record's ``start``, a ``continuation``, or its ``end``.
-        pattern: It is searched for in each line.
+        pattern: It is searched for in each line, without the line's color codes.
         bytes_max: The size limit of a record with several lines, including their endings.
         timeout_s: How long a record waits for a further line.
     """
@@ -47,7 +49,8 @@ class Rule:
         """Yield the index after each finished record, and whether the size limit has ended it."""
         size_bytes = 0
         for index, line in enumerate(lines):
-            is_match = bool(self.pattern.search(_content(line).decode(errors="replace")))
+            text = _COLOR.sub(b"", _content(line)).decode(errors="replace")
+            is_match = bool(self.pattern.search(text))
             is_start = self.marks == ("start" if is_match else "continuation")
             if size_bytes and (is_start or size_bytes + len(line) > self.bytes_max):
                 yield index, not is_start
@@ -73,8 +76,8 @@ class _Part(NamedTuple):
 class Joiner:
     """Reads multi-line records from the files of a tracker."""
 
-    def __init__(self, rule: Rule, tracker: Tracker, warn: Callable[[str], None]) -> None:
-        self._rule, self._tracker, self._warn = rule, tracker, warn
+    def __init__(self, rule: Rule, tracker: Tracker) -> None:
+        self._rule, self._tracker = rule, tracker
         self._waits: WeakKeyDictionary[TailedFile, tuple[object, float]] = WeakKeyDictionary()
 
     def read(
@@ -104,8 +107,8 @@ class Joiner:
             return []
         stops, splits = zip(*ends, strict=True)
         if any(splits):
-            name = files[0].cursor.name
-            self._warn(f"a record of {name} was split at multiline_bytes_max; check the pattern")
+            problem = f"a record of {files[0].cursor.name} was split at multiline_bytes_max"
+            self._tracker.warn(problem, "check the pattern, or raise the limit")
         origins = self._advance(parts, stops[-1])
         return [
             SourceRecord(topic, b"\n".join(map(_content, lines[start:stop])), key, origins[start])

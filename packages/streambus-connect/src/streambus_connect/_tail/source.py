@@ -35,9 +35,7 @@ from streambus_connect._tail.tracker import Tracker
 from streambus_connect.errors import ConfigError, FatalError, GapError, OutageError
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
-
-_INCOMPLETE = "the last line of {} waits for its ending; end each line with LF or CRLF"
+    from collections.abc import Iterator
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -107,11 +105,11 @@ class TailSource(Source):
         folder = glob.escape(str(context.folder))
         self._patterns = [str(folder / Path(each).expanduser()) for each in settings.paths]
         # Each scan repeats its warnings, and the context remembers only a few.
-        self._warn: Callable[[str], None] = lru_cache(10_000)(context.warn)
+        report = lru_cache(10_000)(lambda each: context.warn(f"{each.problem}; {each.remedy}"))
         self._folders = [str(Path(each).expanduser()) for each in settings.rotated_folders]
-        self._tracker = Tracker(self._patterns, self._folders, self._warn)
+        self._tracker = Tracker(self._patterns, self._folders, report)
         rule = settings.multiline_rule()
-        self._joiner = rule and Joiner(rule, self._tracker, self._warn)
+        self._joiner = rule and Joiner(rule, self._tracker)
         self._turns: dict[str, list[TailedFile]] = {}  # files with unread lines, by name
         self._scan_at = 0.0
 
@@ -137,7 +135,9 @@ class TailSource(Source):
             # During a rotation, only the renamed file exists.
             is_tracked = any(name_matches(each.cursor.name, pattern) for each in found)
             if not is_tracked and not matching_files(pattern):
-                self._warn(f"no file matched {pattern} at the start; check paths and permissions")
+                self._tracker.warn(
+                    f"no file matched {pattern} at the start", "check paths and permissions"
+                )
 
     def _refuse_gaps(self) -> None:
         if gaps := self._tracker.gaps:
@@ -152,8 +152,10 @@ class TailSource(Source):
         """Why the topic may lack lines, although the source runs."""
         if self._tracker.is_full:
             problem = f"cannot read new files, because {len(self._tracker.files)} are tracked"
-            remedy = "delete old files, or divide the paths among several connectors"
+            remedy = "delete files that are already read, or divide the paths among connectors"
             yield TableState(self.settings.topic, "paused", "file_limit", problem, remedy)
+        for path, finding in self._tracker.denied.items():
+            yield TableState(path, "paused", "permission_denied", finding.problem, finding.remedy)
         for cursor in (each.cursor for each in self._tracker.files if each.cursor.is_suspect):
             path = os.fsencode(cursor.path).decode(errors="replace")
             problem = f"possible gap: any lines after byte {cursor.offset} of {path} are unread"
@@ -229,7 +231,7 @@ class TailSource(Source):
         else:
             records = self._read_chunk(file, key, records_max)
         if file.is_finished and file.has_incomplete_line:
-            self._warn(_INCOMPLETE.format(file.cursor.path))
+            self._warn_of_last_line(file)
         return records
 
     def _read_chunk(
@@ -241,6 +243,10 @@ class TailSource(Source):
             file.suspend()
         return []
 
+    def _warn_of_last_line(self, file: TailedFile) -> None:
+        problem = f"the last line of {file.cursor.path} waits for its ending"
+        self._tracker.warn(problem, "end each line with LF or CRLF")
+
     def _position(self) -> Json:
         return encode_position(socket.gethostname(), [each.cursor for each in self._tracker.files])
 
@@ -250,20 +256,15 @@ class TailSource(Source):
 
     def check(self, position: Json | None) -> Iterator[Finding]:
         """Report patterns without files, and files that cannot be read to their end."""
-        problems: list[str] = []
-        self._warn, self._tracker = (
-            problems.append,
-            Tracker(self._patterns, self._folders, problems.append),
-        )
+        problems: list[Finding] = []
+        self._tracker = Tracker(self._patterns, self._folders, problems.append)
         self.open(position)
         for file in [each for each in self._tracker.files if each.has_unread]:
             count = len(problems)
             self._read_chunk(file, None, 1)
             if len(problems) == count and not file.is_compressed and self._seek(file):
-                self._warn(_INCOMPLETE.format(file.cursor.path))
-        for each in dict.fromkeys(problems):
-            problem, _, remedy = each.rpartition("; ")
-            yield Finding(problem, remedy, is_error=problem.startswith("cannot read"))
+                self._warn_of_last_line(file)
+        yield from dict.fromkeys(problems)
         for state in self._states():
             yield Finding(state.problem, state.remedy, is_error=state.phase == "paused")
 

@@ -28,6 +28,7 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
+from streambus_connect._plugin import Finding
 from streambus_connect._tail.content import UnsupportedFileError, plain_name
 from streambus_connect._tail.file import TailedFile, is_prefix
 from streambus_connect._tail.listing import (
@@ -66,17 +67,19 @@ class Tracker:
         files: The tracked files; those with the same name are in rotation order.
         matches: The files that matched a pattern in the last scan.
         gaps: The cursors whose unread lines are gone.
+        denied: By path, the files that the source may not read, since the last scan began.
         is_full: Whether the last scan had no room for a new file.
     """
 
     def __init__(
-        self, patterns: list[str], rotated_folders: list[str], warn: Callable[[str], None]
+        self, patterns: list[str], rotated_folders: list[str], report: Callable[[Finding], None]
     ) -> None:
         self.files: list[TailedFile] = []
         self.matches: dict[str, os.stat_result] = {}
         self.gaps: list[Cursor] = []
+        self.denied: dict[str, Finding] = {}
         self.is_full = False
-        self._patterns, self._rotated_folders, self._warn = patterns, rotated_folders, warn
+        self._patterns, self._rotated_folders, self._report = patterns, rotated_folders, report
         self._scanned_at, self._is_watching = -math.inf, False
         self._open: dict[TailedFile, None] = {}  # least recently used first
         self._open_max = min(resource.getrlimit(resource.RLIMIT_NOFILE)[0] // 4, _FILES_MAX)
@@ -84,6 +87,10 @@ class Tracker:
         self._claimed: set[tuple[int, int]] = set()  # the devices and inodes found in this scan
         self._stored_bytes = 0
         self._expendable: Iterator[TailedFile] = iter(())
+
+    def warn(self, problem: str, remedy: str) -> None:
+        """Report a problem that does not stop the source."""
+        self._report(Finding(problem, remedy, is_error=False))
 
     def interval_s(self) -> float:
         """The time until the next scan. Scans and checkpoints cost more with many files."""
@@ -97,11 +104,12 @@ class Tracker:
         try:
             yield
         except PermissionError:
-            command = f"setfacl -m u:{os.geteuid()}:r {shlex.quote(file.cursor.path)}"
-            self._warn(f"cannot read {file.cursor.path}: permission denied; run `{command}`")
+            path = os.fsencode(file.cursor.path).decode(errors="replace")
+            remedy = f"run `setfacl -m u:{os.geteuid()}:r {shlex.quote(path)}`"
+            self.denied[path] = Finding(f"cannot read {path}: permission denied", remedy)
             file.suspend()
         except UnsupportedFileError as error:
-            self._warn(f"{error}, and is skipped; convert it to plain UTF-8")
+            self.warn(f"{error}, and is skipped", "convert it to plain UTF-8")
             file.has_unread, file.cursor.unread_bytes = False, 0
             if file.is_compressed:
                 self._suspect(file.cursor)
@@ -140,7 +148,7 @@ class Tracker:
     def scan(self) -> None:
         """Find each cursor's file, and create cursors for new files."""
         self._is_watching = time.monotonic() < self._scanned_at + _WATCHED_S_MAX
-        self._scanned_at, self.is_full = time.monotonic(), False
+        self._scanned_at, self.is_full, self.denied = time.monotonic(), False, {}
         self._stored_bytes = sum(file.cursor.stored_bytes() for file in self.files)
         newest = {file.cursor.name: (file, file.cursor.modified_ns) for file in self.files}
         retired_ns = max((time_ns for _, time_ns in newest.values()), default=0) - _RETIRED_NS
@@ -354,9 +362,9 @@ class Tracker:
             is_retired = cursor.name not in self.matches and cursor.modified_ns < retired_ns
             cursor.is_suspect = not (self._is_watching or is_retired)
             if cursor.inode != _NO_INODE:
-                self._warn(
-                    f"{cursor.path} is gone, with any lines after byte {cursor.offset}; keep more"
-                    " rotated files, in their folder or in rotated_folders"
+                self.warn(
+                    f"{cursor.path} is gone, with any lines after byte {cursor.offset}",
+                    "keep more rotated files, in their folder or in rotated_folders",
                 )
         if cursor.missing_since_s is None:
             is_kept = cursor.inode != _NO_INODE or cursor.is_suspect
@@ -381,7 +389,7 @@ class Tracker:
         if file.observe(status, is_rotated=is_rotated or not status.st_nlink):
             self._claimed.add((status.st_dev, status.st_ino))
             return True
-        self._warn(f"{name} was truncated; copytruncate can lose lines, so rotate by renaming")
+        self.warn(f"{name} was truncated", "copytruncate can lose lines, so rotate by renaming")
         file.close()
         file.suspend()
         cursor.inode = _NO_INODE
