@@ -124,9 +124,9 @@ class TailSource(Source):
         found = {each for each in self._tracker.files if each.cursor.missing_since_s is None}
         if stored.host != socket.gethostname() and begun and not begun & found:
             raise FatalError(
-                f"the position describes files of the host {stored.host}; give each host's"
-                " connector its own name, or run"
-                f" `streambus connect reset FILE {self.context.name} --to earliest`"
+                f"the position describes files of the host {stored.host}",
+                remedy="give each host's connector its own name, or run"
+                f" `streambus connect reset FILE {self.context.name} --to earliest`",
             )
         self._refuse_gaps()
         if stored.filestream:
@@ -144,8 +144,9 @@ class TailSource(Source):
             others = f", as are lines of {len(gaps) - 1} more files" if gaps[1:] else ""
             raise GapError(
                 f"at least {gaps[0].unread_bytes} unread bytes after byte {gaps[0].offset} of"
-                f" {gaps[0].path} are gone{others}; to continue without them, run"
-                f" `streambus connect reset FILE {self.context.name} --accept-gap`"
+                f" {gaps[0].path} are gone{others}",
+                remedy="to continue without them, run"
+                f" `streambus connect reset FILE {self.context.name} --accept-gap`",
             )
 
     def _states(self) -> Iterator[TableState]:
@@ -166,7 +167,9 @@ class TailSource(Source):
     def _take_over(self, offset: FileStreamOffset) -> None:
         path = (self.context.folder / offset.filename).resolve()
         if path.stat().st_size < offset.position:
-            raise GapError(f"{path} ends before initial_position; remove that to read it whole")
+            raise GapError(
+                f"{path} ends before initial_position", remedy="remove that to read it whole"
+            )
         file = next((each for each in self._tracker.files if each.cursor.path == str(path)), None)
         if file is None:
             raise ConfigError("initial_position", f"names {path}; add it to paths, and allow reads")
