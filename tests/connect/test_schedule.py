@@ -11,6 +11,7 @@ from streambus_client import QueueConsumer
 from streambus_connect import Context, Limits, Reset
 from streambus_connect._schedule import ScheduleSettings, ScheduleSource
 from streambus_connect.errors import ConfigError
+from tests.connect.commands import connect
 
 
 class Schedule:
@@ -152,3 +153,25 @@ def test_queue_worker_gets_each_tick_once_despite_a_kill(pipeline):
     assert {(job.key, job.value) for job in jobs} == {(b"in", b"sweep")}
     ticks = [datetime.fromisoformat(job.header("streambus.tick")).timestamp() for job in jobs]
     assert [tick - ticks[0] for tick in ticks] == list(range(len(jobs)))
+
+
+@pytest.mark.parametrize(
+    ("cron", "warnings", "second"),
+    [
+        ("*/90 * * * *", 1, "01-01T02:00"),
+        ("0 0 */36 * * *", 1, "01-03T00:00"),
+        ("0 9 1-7 * MON", 1, "01-02T09:00"),
+        ("0 9 * * MON#1", 0, "02-02T09:00"),
+        ("@daily", 0, "01-03T00:00"),
+    ],
+)
+def test_check_warns_of_misleading_expressions(cron, warnings, second):
+    source = Schedule(now := "2026-01-01T00:00Z", cron=cron).source()
+    with time_machine.travel(datetime.fromisoformat(now).timestamp(), tick=False):
+        assert [each.is_error for each in source.check(None)] == [False] * warnings
+    assert source.context.notes[0].split(", ")[1] == f"2026-{second}:00+00:00"
+
+
+def test_check_prints_the_next_ticks(pipeline):
+    file = pipeline.source(type="schedule", cron="30 2 * * *", timezone="Asia/Tokyo", topic="t")
+    assert connect(pipeline, "check", file).count("T02:30:00+09:00") == 3

@@ -203,6 +203,23 @@ def test_failed_connector_is_reset_and_resumed_alone(pipeline, events, copied, b
     wait_until(lambda: tasks_of(run) == {source}, pause_s=0.1)
 
 
+def test_reload_keeps_the_tasks_if_a_plugin_refuses_its_settings(pipeline, log):
+    hook = {"type": "http", "topics": ["a"], "url": f"https://127.0.0.1:{free_ports(1)[0]}"}
+    run = pipeline.process(pipeline.sink(**hook))
+    log("standby")
+    before = tasks_of(run)
+    (pipeline.folder / "dying.py").write_text("raise SystemExit")
+    for settings, error in [
+        (hook | {"ca_file": "typo"}, "sinks.out.ca_file"),
+        ({"type": "delta", "topics": ["a", "b"], "path": "lake"}, "sinks.out.path needs a table"),
+        ({"type": "dying:Sink"}, "sinks.out did not finish loading"),
+    ]:
+        pipeline.sink(**settings)
+        run.process.send_signal(signal.SIGHUP)
+        log(f"nothing was reloaded: invalid configuration: {error}")
+        assert tasks_of(run) == before
+
+
 def test_sighup_applies_a_rotated_secret(pipeline, events):
     """nspcc-dev/neofs-node#3860: a reload kept the old content of a referenced file."""
     secret = pipeline.folder / "secret"

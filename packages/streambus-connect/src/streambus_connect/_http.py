@@ -240,6 +240,13 @@ class HttpSink(RecordSink):
             raise OutageError(problem)
         raise RefusalError(problem, settings.attempts)
 
+    def check_settings(self) -> None:
+        """Load the CAs."""
+        try:
+            ssl.create_default_context(cafile=self._options.get("ca_certs"))
+        except OSError as error:
+            raise ConfigError("ca_file", f"is not a readable PEM file: {error}") from error
+
     def check(self, samples: list[RecordColumns]) -> Iterator[Finding]:  # noqa: ARG002 - not sent
         """Connect and verify the certificate. A request could have an effect, so none is sent."""
         if not self._keys:

@@ -176,6 +176,7 @@ class Context:
         last_records: Reads the last record of each partition of a topic, to verify a position
             that another program has left.
         tables: The tables that differ from their source now, errors first.
+        notes: Facts that ``check`` prints after its findings.
         absent_rows: By topic, the rows that a sink could not create from an incomplete change.
     """
 
@@ -188,6 +189,7 @@ class Context:
     last_records: Callable[[str], list[Record]] = lambda _: []
     tables: tuple[TableState, ...] = ()
     absent_rows: dict[str, frozenset[int]] = field(default_factory=dict)
+    notes: list[str] = field(default_factory=list)
 
     def set_tables(self, states: Iterable[TableState]) -> None:
         """Replace ``tables``, and warn about the first ones."""
@@ -218,6 +220,13 @@ class Plugin:
     def __init__(self, settings: Any, context: Context) -> None:
         self.settings = settings
         self.context = context
+
+    def check_settings(self) -> None:
+        """Test what the settings need on this host, before a reload replaces a working task.
+
+        Raises:
+            ConfigError: The connector could not work, so nothing is reloaded.
+        """
 
     def close(self) -> None:
         """Release connections and files. It is also called if the instance was never used."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import time
 from dataclasses import dataclass
 from datetime import datetime, timedelta
@@ -31,6 +32,24 @@ _MACROS = {
     "@monthly": "0 0 1 * *",
     "@yearly": "0 0 1 1 *",
 }
+_FIELD_SIZES = {"weekday": 7, "month": 12, "day": 31, "hour": 24, "minute": 60, "second": 60}
+"""From the last field to the first."""
+
+
+def _pitfalls(cron: str) -> Iterator[Finding]:
+    """Find the valid expressions that rarely mean what their author intends."""
+    fields = dict(zip(_FIELD_SIZES, reversed(cron.split()), strict=False))
+    for name, text in fields.items():
+        if any(int(step) > _FIELD_SIZES[name] for step in re.findall(r"/([0-9]+)", text)):
+            problem = (
+                f"the step in {text} exceeds the {name} field, so only its first value matches"
+            )
+            yield Finding(problem, "list the times, in several schedules if needed", is_error=False)
+    day, weekday = fields["day"], fields["weekday"]
+    if not day.startswith("*") and not weekday.startswith("*"):
+        problem = f"the schedule ticks on each day {day}, and also on each weekday {weekday}"
+        remedy = "set one of the fields to *; the weekday MON#1 is a month's first Monday"
+        yield Finding(problem, remedy, is_error=False)
 
 
 def _wall_times(cron: str, start: datetime, fold: int) -> Iterator[float]:
@@ -170,9 +189,13 @@ class ScheduleSource(Source):
         return [self.settings.topic]
 
     def check(self, position: Json | None) -> Iterator[Finding]:
-        """Report a position in the future."""
+        """Note the next ticks; report a misleading expression, and a position in the future."""
         self.open(position)
-        return self._check_clock()
+        opened = self._opened
+        ticks = islice(opened.ticks(max(opened.after_s, self._position.after_s)), 3)
+        self.context.notes.append(f"next ticks: {', '.join(map(opened.local, ticks))}")
+        yield from _pitfalls(opened.cron)
+        yield from self._check_clock()
 
     def reset(self, position: Json | None, request: Reset) -> Json:  # noqa: ARG002 - it is replaced
         """``latest`` continues from the present."""

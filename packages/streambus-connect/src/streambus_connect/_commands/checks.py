@@ -40,9 +40,11 @@ def check_connectors(session: Session, output: Output) -> int:
     rows, lines, code = [], [], 0
     planned: set[str] = set()
     for section in sorted(session.sections, key=lambda each: each.kind == "sink"):
+        notes = []
         try:
             with session.task(section) as task:
                 findings = _Check(task, planned).run()
+                notes = [f"    {task.display(each)}" for each in task.context.notes]
         except ConfigError as error:
             findings, code = list(_invalid_settings(session, section, error)), USAGE
         for problem, remedy, is_error in findings:
@@ -56,6 +58,7 @@ def check_connectors(session: Session, output: Output) -> int:
             code = code or CHECK_FAILED
         else:
             lines.append(f"{section.name}: ok")
+        lines += notes
     output.write(rows, lines)
     return code
 

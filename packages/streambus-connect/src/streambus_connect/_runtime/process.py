@@ -47,6 +47,17 @@ def _stop_at_end_of_input(task: Task, commands: BinaryIO) -> None:
     os._exit(1)
 
 
+def _invalid_setting(task: Task) -> str | None:
+    """Find what only the plugin can refuse. Other errors recur when it runs, and are retried."""
+    with suppress(Exception):
+        try:
+            with task.plugin() as plugin:
+                plugin.check_settings()
+        except ConfigError as error:
+            return f"{task.connector.section}.{task.describe(error)}"
+    return None
+
+
 def main(commands: BinaryIO, output: BinaryIO) -> None:
     """Run one task."""
     assignment = msgspec.json.decode(commands.readline(), type=Assignment)
@@ -65,6 +76,8 @@ def main(commands: BinaryIO, output: BinaryIO) -> None:
     logging.basicConfig(format=f"%(asctime)s %(levelname)s {section.name}: %(message)s", force=True)
     logging.captureWarnings(True)
     logging.getLogger("streambus_connect").setLevel(logging.INFO)
+    if assignment.is_reload:
+        task.status.error = _invalid_setting(task)
     threading.Thread(target=_report, args=(task, output), daemon=True).start()
     if not commands.readline():
         return

@@ -49,6 +49,7 @@ class Assignment(msgspec.Struct):
     section: Section
     setup: Setup
     status: Status
+    is_reload: bool = False
 
 
 class Child:
@@ -59,15 +60,17 @@ class Child:
         has_reported: Whether a process has validated its settings, or has exited.
     """
 
-    def __init__(self, section: Section, setup: Setup, task: int) -> None:
+    def __init__(
+        self, section: Section, setup: Setup, task: int, *, is_reload: bool = False
+    ) -> None:
         self.section, self._setup = section, setup
         owner = f"{socket.gethostname()}:{os.getpid()}"
         self.status = Status(name=section.name, kind=section.kind, owner=owner, task=task)
         self.has_reported = False
         self._backoff_s = _BACKOFF_S
-        self._start()
+        self._start(is_reload=is_reload)
 
-    def _start(self) -> None:
+    def _start(self, *, is_reload: bool = False) -> None:
         self._files = self.section.referenced_files()
         self._started_at = time.monotonic()
         self._active_at = self._started_at + _START_S
@@ -78,7 +81,9 @@ class Child:
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
         )
-        self._send(msgspec.json.encode(Assignment(self.section, self._setup, self.status)))
+        self._send(
+            msgspec.json.encode(Assignment(self.section, self._setup, self.status, is_reload))
+        )
         self._reader = threading.Thread(target=self._read, daemon=True)
         self._reader.start()
 
@@ -206,13 +211,17 @@ class Supervisor:
         stale = [each.section for each in self.children if each.needs_reload()]
         kept = [x for x in self.children if x.section in sections and x.section not in stale]
         running = [each.section for each in kept]
-        new = [Child(each, self._setup, 0) for each in sections if each not in running]
+        is_reload = bool(self.children)
+        new = [Child(x, self._setup, 0, is_reload=is_reload) for x in sections if x not in running]
         deadline = time.monotonic() + _START_S
         while not (self.is_stopping or all(each.has_reported for each in new)):
             if time.monotonic() > deadline:
                 break
             time.sleep(_CHECK_S)
-        if errors := [each.status.error for each in new if each.status.error]:
+        errors = [each.status.error for each in new if each.status.error]
+        if is_reload and not errors:  # a process reports its type once it has loaded the plugin
+            errors = [f"{x.section} did not finish loading" for x in new if not x.status.type]
+        if errors:
             _stop(new)
             raise ConfigError("invalid configuration:", "\n".join(dict.fromkeys(errors)))
         new += [Child(x.section, self._setup, n) for x in new for n in range(1, x.status.tasks)]
