@@ -5,28 +5,32 @@ from __future__ import annotations
 import re
 import time
 from contextlib import contextmanager
+from dataclasses import replace
 from itertools import product
 from typing import TYPE_CHECKING, Any
 
 import pyarrow as pa
 from deltalake.exceptions import CommitFailedError, DeltaError
 
+from streambus_client import TopicPartition
 from streambus_connect._delta.matching import comparable
 from streambus_connect._delta.merge import is_generated, limit_values, reduce_changes
+from streambus_connect._delta.migration import plan
 from streambus_connect._delta.rewrite import with_converted_columns
 from streambus_connect._delta.table import Table
 from streambus_connect._lake.settings import DeltaSettings  # noqa: TC001 - the runtime reads it
 from streambus_connect._lake.sink import LakeSink, chunks_of
 from streambus_connect._lake.store import outage
 from streambus_connect._lake.tables import to_tables
+from streambus_connect._plugin import Finding
 from streambus_connect._rows.absent import absent_after
-from streambus_connect._rows.tables import TableFacts, TableSink
+from streambus_connect._rows.tables import MigrationError, TableFacts, TableSink
 from streambus_connect.errors import ConfigError, ConflictError, InvalidRecordError
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from streambus_client import RecordColumns, TopicPartition
+    from streambus_client import RecordColumns
     from streambus_connect._plugin import Context, Position, Positions
     from streambus_connect._rows.changes import Effect, Row
 
@@ -48,6 +52,7 @@ class DeltaSink(LakeSink, TableSink):
             raise ConfigError("path", f'needs a table for each topic; set path = "{path}"')
         self._tables: dict[str, Table] = {}
         self._periods: dict[str, int] = {}
+        self.follows_migrations = settings.follow_migrations
         if settings.mode == "cdc":
             self.record_order, self.is_copy, self._unwraps = "source", True, True
 
@@ -130,6 +135,41 @@ class DeltaSink(LakeSink, TableSink):
                     raise
             table.refresh()
 
+    def migrate(self, topic: str, at: Positions, *, is_replaced: bool) -> Finding | None:
+        """Create a topic's table, or give it the columns of its source."""
+        definition, first = self.definitions[topic], TopicPartition(topic, 0)
+        with self._table(topic) as table:
+            root, stored = table.store.root, table.schema()
+            if any(table.position(each) != at.get(each) for each in {first, *at}):
+                raise ConflictError(f"another writer has moved the positions in {root}")
+            if definition.fate:
+                problem = (
+                    f"the source of {root} was {definition.fate}, and the sink deletes no files"
+                )
+                return (
+                    Finding(problem, f"delete {root} if nobody needs it") if stored.names else None
+                )
+            options = {"is_replaced": is_replaced, "is_exclusive": self.settings.exclusive}
+            found = plan(stored, table.definition(), definition, self._declared, **options)
+            again = "set exclusive = true if nothing else writes the table, and request a snapshot"
+            if found.blocked:
+                problem = f"the stored values of {found.blocked[0]} in {root} do not fit its source"
+                raise MigrationError(topic, Finding(problem, again))
+            table.check_partitioning(found.schema, is_complete=True)
+            obstacle = table.obstacle(found)
+            try:
+                if found.schema.names and not obstacle:
+                    table.migrate(found)
+            except CommitFailedError as error:
+                raise ConflictError(f"another writer has changed {root}") from error
+            except DeltaError as error:
+                obstacle = str(outage(table.store, error))
+            if obstacle:
+                remedy = f"rewrite {root} without the partitions or constraints of changed columns"
+                raise MigrationError(topic, Finding(f"cannot migrate {root}: {obstacle}", remedy))
+        problem = f"{root} keeps the dropped columns {', '.join(found.kept)}"
+        return Finding(problem, again) if found.kept else None
+
     def facts(self, topic: str) -> TableFacts:
         """Describe a topic's table."""
         with self._table(topic) as table:
@@ -155,7 +195,8 @@ class DeltaSink(LakeSink, TableSink):
     def _rehearse(self, topic: str, batches: list[RecordColumns]) -> None:
         self._open(self.settings.path.format(topic=topic)).check()
         with self._table(topic) as table:
-            table.check_partitioning(self._convert(table, batches)[0])
+            rows, _ = self._convert(table, batches)
+            table.check_partitioning(rows.schema, is_complete=len(rows) > 0)
 
     def _convert(self, table: Table, batches: list[RecordColumns]) -> tuple[Any, list[Effect]]:
         stored = [x.with_nullable(x.nullable or is_generated(x)) for x in table.schema()]
@@ -172,4 +213,11 @@ class DeltaSink(LakeSink, TableSink):
             for chunk in chunks
             for change in self._reader.changes(chunk, envelopes=True, key=key or None)
         ]
+        if self.follows_migrations and (definition := table.definition()):
+            # Unread changes may still have a column that the table has dropped.
+            dropped = set(definition.former).difference(each.name for each in stored)
+            for name, change in product(dropped, changes):
+                (change.row or {}).pop(name, None)
+            schema = pa.schema(each for each in schema if each.name not in dropped)
+            rules = replace(rules, has_schemas=True)
         return reduce_changes(changes, key, with_converted_columns(schema, changes), rules)

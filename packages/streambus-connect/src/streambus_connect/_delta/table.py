@@ -7,11 +7,13 @@ application ID came after its snapshot. So one snapshot must serve to compare an
 from __future__ import annotations
 
 import re
+import zlib
 from contextlib import suppress
 from decimal import Decimal
 from typing import TYPE_CHECKING, Any
 from urllib.parse import quote
 
+import msgspec
 import pyarrow as pa
 from deltalake import CommitProperties, DeltaTable, Schema, Transaction, write_deltalake
 from deltalake.exceptions import CommitFailedError, DeltaError, TableNotFoundError
@@ -20,21 +22,26 @@ from streambus_connect._config.options import TASKS_MAX
 from streambus_connect._delta.durability import diagnose_log, sync_commits
 from streambus_connect._delta.matching import count_keys, count_rows, delete_equal
 from streambus_connect._delta.merge import is_generated, merge_into
-from streambus_connect._delta.rewrite import rewrite
+from streambus_connect._delta.rewrite import overwrite, rewrite
 from streambus_connect._delta.transactions import Transactions
 from streambus_connect._failure_points import failure_points
 from streambus_connect._lake.evolution import retyped
 from streambus_connect._lake.scalars import Mark, mark_of
 from streambus_connect._lake.store import Bucket, Folder
 from streambus_connect._plugin import Position, Positions
+from streambus_connect._rows.definitions import TableDefinition
 from streambus_connect.errors import ConfigError, ConflictError, FatalError, InvalidRecordError
 
 if TYPE_CHECKING:
     from streambus_client import TopicPartition
+    from streambus_connect._delta.migration import Plan
     from streambus_connect._rows.changes import Effect
 
 _FOLDER_BYTES_MAX = 255
 _SEARCHED_COMMITS_MAX = 100
+_DEFINITION = "streambus.definition"
+"""A property with the source's definition, and a transaction with its checksum. The library cannot
+set a property while it rewrites rows, so the checksum tells whether both commits were made."""
 
 
 def _check_partitions(name: str, values: Any) -> None:
@@ -110,22 +117,20 @@ class Table:
             found.update(re.findall(r'"appId":"streambus/1/([^/"]+)/', commit))
         return found - {self._sink}
 
-    def check_partitioning(self, rows: Any) -> None:
-        """Raise `ConfigError` if ``partition_by`` does not suit the table, or its first rows."""
+    def check_partitioning(self, schema: Any, *, is_complete: bool) -> None:
+        """Raise `ConfigError` if ``partition_by`` does not suit the stored or the new table."""
         if self._delta is not None:
             if self._partition_by not in ([], found := self._delta.metadata().partition_columns):
                 problem = f"differs from the table, which is partitioned by {found}"
                 raise ConfigError("partition_by", f"{problem}; remove it, or rewrite the table")
-        elif len(rows) and self._partition_by:
-            usable = {
-                x.name for x in rows.schema if not x.type.num_fields and x.type != pa.binary()
-            }
+        elif is_complete and self._partition_by:
+            usable = {x.name for x in schema if not x.type.num_fields and x.type != pa.binary()}
             for name in set(self._partition_by) - usable:
                 problem = f"has {name!r}, which is absent, nested or binary"
                 raise ConfigError(
                     "partition_by", f"{problem}; correct it, or declare it in columns"
                 )
-            if rows.num_columns <= len(self._partition_by):
+            if len(schema) <= len(self._partition_by):
                 raise ConfigError("partition_by", "has every column; remove one")
 
     def write(self, rows: Any, effects: list[Effect], positions: Positions) -> list[Effect]:
@@ -134,7 +139,7 @@ class Table:
         Returns:
             The partial effects that had no row to update.
         """
-        self.check_partitioning(rows)
+        self.check_partitioning(rows.schema, is_complete=len(rows) > 0)
         if self._delta is None and not (len(rows) if self._partition_by else rows.num_columns):
             self._unstored |= positions
             return []
@@ -184,6 +189,45 @@ class Table:
             count = delete_equal(self._delta, rows, properties)
         self.sync()
         return int(count)
+
+    def definition(self) -> TableDefinition | None:
+        """The source's definition that the columns follow; None if that is unknown."""
+        if self._delta is None or not (
+            text := self._delta.metadata().configuration.get(_DEFINITION)
+        ):
+            return None
+        is_current = self._transactions.version(self._delta, _DEFINITION) == zlib.crc32(
+            text.encode()
+        )
+        return msgspec.json.decode(text, type=TableDefinition) if is_current else None
+
+    def obstacle(self, plan: Plan) -> str | None:
+        """Why the library cannot carry out a plan."""
+        names = self._delta.metadata().partition_columns if self._delta else []
+        lost = [each for each in names if plan.origins.get(each) != each]
+        return f"the partition column {lost[0]} has changed" if lost else None
+
+    def migrate(self, plan: Plan) -> None:
+        """Create or change the table, or raise `CommitFailedError` if the snapshot is outdated."""
+        text, stored = msgspec.json.encode(plan.definition), self.schema()
+        checksum = Transaction(_DEFINITION, zlib.crc32(text))
+        once = CommitProperties(max_commit_retries=0, app_transactions=[checksum])
+        is_known = self.definition() == plan.definition
+        is_extended = all(
+            plan.origins.get(x.name) == x.name and plan.schema.field(x.name).type == x.type
+            for x in stored
+        )
+        self.store.prepare()
+        if self._delta is not None and not is_extended:
+            scanned = self._delta.scan() if plan.keeps_rows else ()
+            with failure_points("rewrite"):
+                overwrite(self._delta, plan.schema, map(plan.apply, scanned), once)
+        delta = self._with_columns(plan.schema)
+        if not is_known:
+            delta.alter.set_table_properties(
+                {_DEFINITION: text.decode()}, raise_if_not_exists=False, commit_properties=once
+            )
+        self.sync()
 
     def _with_columns(self, schema: Any) -> DeltaTable:
         """Create, widen or extend the table. A retry would pass over a rival's positions unseen."""

@@ -77,10 +77,15 @@ class DeltaSettings(LakeSettings):
     key: tuple[str, ...] = ()
     partition_by: tuple[str, ...] = ()
     exclusive: bool = False
+    follow_migrations: bool = False
     compact_ms: Annotated[int, Meta(ge=0)] = 3_600_000
 
     def __post_init__(self) -> None:
         super().__post_init__()
-        for key in ("metadata", "unwrap") if self.mode == "cdc" else ("key", "exclusive"):
+        for key in (
+            ("metadata", "unwrap")
+            if self.mode == "cdc"
+            else ("key", "exclusive", "follow_migrations")
+        ):
             if getattr(self, key):
                 raise ConfigError(key, f"does not suit the mode {self.mode}; remove it")

@@ -16,6 +16,7 @@ if TYPE_CHECKING:
     from streambus_connect._postgres.connection import Connection
     from streambus_connect._postgres.position import Member
     from streambus_connect._postgres.publication import Publication
+    from streambus_connect._postgres.settings import PostgresSettings
     from streambus_connect._postgres.tables import Table
 
 _COLUMNS = """
@@ -56,6 +57,17 @@ class _Column(Struct):
     type: ColumnType
 
 
+def _encoded_types(settings: PostgresSettings) -> tuple[str, ...]:
+    is_bare = not settings.value_schemas
+    groups = {
+        "numeric money": settings.decimals == "double"
+        or (is_bare and settings.decimals != "string"),
+        "date time timestamp": is_bare and settings.times != "isostring",
+        "interval": is_bare and settings.intervals != "string",
+    }
+    return tuple(" ".join(filter(groups.get, groups)).split())
+
+
 class Definitions:
     """The definitions of a source's tables, which it reads again when their shapes change.
 
@@ -63,7 +75,10 @@ class Definitions:
         by_name: The definition of each table, as of the last ``refresh``.
     """
 
-    def __init__(self, connection: Connection, publication: Publication) -> None:
+    def __init__(
+        self, settings: PostgresSettings, connection: Connection, publication: Publication
+    ) -> None:
+        self._encoded = _encoded_types(settings)
         self._connection, self._publication = connection, publication
         self._shapes: dict[str, str | None] = {}
         self.by_name: dict[str, TableDefinition] = {}
@@ -111,7 +126,11 @@ class Definitions:
             traits = column.type, column.is_required, column.is_serial, expression
             columns.append(SourceColumn(field.number, field.name, *traits))
         key = tuple(table.layout.key)
-        return TableDefinition(table.oid, tuple(columns), key) if columns else None
+        return (
+            TableDefinition(table.oid, tuple(columns), key, encoded=self._encoded)
+            if columns
+            else None
+        )
 
     def _expressions(self, table: Table) -> dict[int, str | None]:
         with suppress(OutageError):  # only this query needs the table's lock

@@ -82,7 +82,7 @@ class Reader:
         self._formats: dict[int, TableFormat | OutboxFormat | None] = {}
         self._topics: dict[str, str] = {}
         self._tables: dict[str, TableId] = {}  # by topic
-        self._definitions = Definitions(connection, publication)
+        self._definitions = Definitions(settings, connection, publication)
         self._defined: dict[str, TableDefinition] = {}  # by topic
         self._relations: dict[int, Relation] = {}
         self._unrepeatable: set[int] = set()  # keyless tables and outboxes

@@ -62,6 +62,7 @@ class TableDefinition(Struct, frozen=True, omit_defaults=True):
         columns: The columns in their order.
         key: The names of the columns in a record's key.
         former: The names that only the columns of earlier definitions had.
+        encoded: The types that records hold as numbers or bytes, without an inline schema.
         fate: Why the table no longer exists under its name; None while it does.
     """
 
@@ -70,6 +71,7 @@ class TableDefinition(Struct, frozen=True, omit_defaults=True):
     key: tuple[str, ...] = ()
     former: tuple[str, ...] = ()
     fate: Literal["dropped", "renamed"] | None = None
+    encoded: tuple[str, ...] = ()
 
     @property
     def names(self) -> list[str]:

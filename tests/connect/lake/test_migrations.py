@@ -1,0 +1,116 @@
+"""A Delta table follows the migrations of its source."""
+
+import pyarrow as pa
+import pytest
+from deltalake import DeltaTable, write_deltalake
+
+from streambus_connect._rows.definitions import ColumnType, SourceColumn, TableDefinition
+from streambus_connect._rows.tables import MigrationError
+from streambus_connect.errors import ConflictError
+from tests.connect.lake.lakes import WHERE, Lake
+from tests.connect.lake.test_delta import apply
+
+
+@pytest.fixture
+def lake(tmp_path):
+    return Lake(tmp_path, "delta", mode="cdc", follow_migrations=True)
+
+
+def migrate(lake, *, is_replaced=False, former=(), key=("id",), at=None, **types):
+    named = enumerate(({"id": "int4"} | types).items())
+    columns = tuple(SourceColumn(n, name, ColumnType(kind)) for n, (name, kind) in named if kind)
+    sink = lake.sink()
+    sink.definitions = {"t": TableDefinition(1, columns, key, former)}
+    return sink.migrate("t", sink.positions([WHERE]) if at is None else at, is_replaced=is_replaced)
+
+
+def test_table_equals_postgres_after_each_migration(pipeline, database, tmp_path):
+    lake = Lake(tmp_path, "delta", mode="cdc", topics=["in.*"], follow_migrations=True)
+    database.execute(
+        "create table t (id int primary key, a text, b int, price numeric(5,2), data bytea[]);"
+        "insert into t values (1, '7', 1, 9.5, '{x}'), (2, '8', 0, null, null)"
+    )
+    pipeline.start(pipeline.source(type="postgres", url=database.url, tables=["public.t"]))
+    running = pipeline.start(lake.file)
+    for statement in (
+        "select",
+        "alter table t add at timestamp; update t set at = now()",
+        (
+            "alter table t alter a type int using a::int, alter b type bool using b > 0;"
+            "alter table t rename price to cost; update t set a = a + 1"
+        ),
+        (
+            "update t set a = a + 1; alter table t drop data, alter cost type numeric(9,2);"
+            "update t set cost = 1234567"
+        ),
+        (
+            "alter table t drop id; alter table t rename a to id;"
+            "alter table t alter id type text, add primary key (id); update t set b = not b"
+        ),
+        "truncate t; insert into t values ('x')",
+    ):
+        print(statement)
+        database.execute(statement)
+        query = "select attname from pg_attribute where attrelid = 't'::regclass and attnum > 0"
+        names = [
+            name for [name] in database.execute(f"{query} and not attisdropped order by attnum")
+        ]
+        rows = [dict(zip(names, x, strict=True)) for x in database.execute("table t order by id")]
+        running.wait(lambda rows=rows: lake.rows("in.public.t") == rows)
+    running.wait(lambda: running.status.is_healthy)
+
+
+def test_values_are_discarded_only_before_a_snapshot_and_by_the_owner(lake):
+    migrate(lake, a="text")
+    apply(lake, ("c", {"id": 1, "a": "x"}))
+    with pytest.raises(MigrationError):
+        migrate(lake, a="int4")
+    with pytest.raises(ConflictError):
+        migrate(lake, a="int4", is_replaced=True, at={})
+    assert lake.rows() == [{"id": 1, "a": "x"}]
+    migrate(lake, a="int4", is_replaced=True)
+    assert lake.rows() == [{"id": 1, "a": None}]
+    migrate(lake, id="text", a="int4", is_replaced=True)
+    assert lake.rows() == []
+
+
+def test_swapped_names_are_not_swapped_again_after_a_crash(lake):
+    migrate(lake, a="text", b="int4")
+    apply(lake, ("c", {"id": 1, "a": "x", "b": 2}))
+    migrate(lake, b="text", a="int4")
+    max(lake.root.glob("t/_delta_log/*.json")).unlink()  # the commit after the rewrite
+    migrate(lake, b="text", a="int4")
+    assert lake.rows() == [{"id": 1, "b": "x", "a": 2}]
+
+
+def test_unread_changes_keep_their_dropped_key_and_restore_no_other_column(lake):
+    migrate(lake, a="text", b="text")
+    apply(lake, ("c", {"id": 1, "a": "x", "b": "x"}))
+    for _ in range(2):
+        assert migrate(lake, id=None, a="text", key=(), former=("id", "b"))
+    apply(lake, ("u", {"id": 1, "a": "y", "b": "y"}))
+    assert lake.rows() == [{"id": 1, "a": "y"}]
+
+
+def test_existing_table_keeps_its_types_and_the_users_columns(lake):
+    write_deltalake(lake.root / "t", pa.table({"id": [1], "a": ["x"], "note": ["y"]}))
+    apply(lake, ("u", {"id": 1, "day": "2026-01-02Z"}))
+    migrate(lake, day="date", a="text", is_replaced=True)
+    assert "dropped columns a" in migrate(lake, day="date", former=("a",)).problem
+    assert lake.rows() == [{"id": 1, "a": "x", "note": "y", "day": "2026-01-02Z"}]
+
+
+def test_changed_partition_column_pauses_the_topic(lake):
+    DeltaTable.create(lake.root / "t", pa.schema({"id": "int64", "a": "string"}), partition_by="a")
+    migrate(lake, a="text")
+    with pytest.raises(MigrationError, match="partition column a"):
+        migrate(lake, b="text")
+
+
+def test_column_may_become_a_timestamp_without_a_zone_and_then_text(lake):
+    migrate(lake, a="text")
+    migrate(lake, a="timestamp", is_replaced=True)
+    rows = [{"id": 1, "a": "2026-01-02T03:04:00.5Z"}, {"id": 2, "a": "infinity"}]
+    for row in rows:
+        apply(lake, ("c", row))
+    assert lake.rows() == rows
