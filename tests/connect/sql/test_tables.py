@@ -301,9 +301,23 @@ def test_check_warns_of_shared_tables_and_unique_values(target):
     shared, unique = target.sink.check([batch, batch._replace(partition=1)])
     assert "same table" in shared.problem
     assert "DEFERRABLE" in unique.remedy
-    for topic in ("t", "sales.t"):
-        target.write(change("c", id=1), topic=topic)
+    for number, topic in enumerate(("t", "sales.t")):
+        target.write(change("c", id=number), topic=topic)
     assert "same table" in str(target.sink.context.warnings)
+
+
+@pytest.mark.parametrize("op", "cr")
+def test_table_of_the_same_name_does_not_overwrite_rows(target, op):
+    target.open("id int primary key, v text", mode="cdc")
+    target.write(change("c", id=1, v="north"), topic="north.t")
+    target.open(mode="cdc")
+    with pytest.raises(OutageError, match="have a key in common"):
+        target.write(change(op, id=1, v="south"), topic="south.t")
+    target.write(change("d", {"id": 1}), change("c", id=1, v="new"), topic="north.t")
+    assert target.rows() == [(1, "new")]
+    target.open(mode="cdc", tables={"north.t": "t", "south.t": "t"})
+    target.write(change(op, id=1, v="south"), topic="south.t")
+    assert target.rows() == [(1, "south")]
 
 
 def test_remedies_for_row_security_and_foreign_keys(target):

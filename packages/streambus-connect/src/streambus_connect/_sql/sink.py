@@ -16,7 +16,7 @@ from streambus_client import TopicPartition
 from streambus_connect._failure_points import failure_points
 from streambus_connect._plugin import Context, Finding, Position, Positions
 from streambus_connect._rows.absent import absent_after
-from streambus_connect._rows.changes import Row, to_json
+from streambus_connect._rows.changes import Row, key_of, to_json
 from streambus_connect._rows.offsets import OFFSETS_COLUMNS
 from streambus_connect._rows.reader import RowReader
 from streambus_connect._rows.tables import (
@@ -50,6 +50,7 @@ _CREATE = (
     " PRIMARY KEY (connector, topic, partition));"
 )
 _READ = "SELECT topic, partition, next_offset, fingerprint, version FROM {} WHERE connector = $1"
+_NAMESAKES = "SELECT DISTINCT topic FROM {} WHERE connector = $1 AND right(topic, length($2)) = $2"
 _ADVANCE = """
 WITH s AS (
     SELECT * FROM json_to_recordset($2) AS j (topic text, partition int, old int8[], new int8[])
@@ -121,6 +122,8 @@ class SqlSink(TableSink):
         self._exclusive_until = 0.0
         self._sources: dict[str, TableId | None] = {}
         self._tables: dict[str, tuple[str, ...]] = {}  # of the topics written so far
+        self._namesakes: dict[str, Finding] = {}  # the topics that share a table by accident
+        self._unwritten: set[str] = set()  # the topics of this write that have no position yet
         self.is_copy = settings.mode == "cdc" and settings.deletes
         self.may_skip = not settings.fires_triggers  # a cascade could delete other rows
         self.follows_migrations, self._follower = settings.follow_migrations, Follower(self)
@@ -186,12 +189,11 @@ class SqlSink(TableSink):
             database = transaction.enter_context(self._session())
             database.value(f"SELECT pg_advisory_xact_lock{mode}(hashtext($1), 0)", self._offsets)
             self._advance(database, old, new)
+            self._unwritten = {x.topic for x in new} - {x.topic for x in old}
             for topic, records in _by_topic(batches).items():
                 parts = self._table(database, topic, records)
                 if topic not in self._tables:
-                    self._tables[topic] = parts
-                    for finding in check_names(self.settings, self._tables):
-                        self.context.warn(f"{finding.problem}; remedy: {finding.remedy}")
+                    self._add_table(database, topic, parts)
                 with _table_errors(topic):
                     for writer in self._write_topic(database, quoted(parts, "."), records):
                         before = absent.get(topic, self.context.absent_rows.get(topic))
@@ -199,6 +201,32 @@ class SqlSink(TableSink):
             with failure_points("commit"):
                 transaction.close()
         self.context.absent_rows |= absent
+
+    def _add_table(self, database: Database, topic: str, parts: tuple[str, ...]) -> None:
+        """Find the other topics that have written a topic's table, also in other tasks."""
+        values = self.context.name, topic.rpartition(".")[2]
+        found = database.execute(_NAMESAKES.format(self._offsets), values).fetchall()
+        tables = {each: self._table(database, each, []) for [each] in found} | self._tables
+        for other in (x for x, each in tables.items() if each == parts and x != topic):
+            for finding in check_names(self.settings, {topic: parts, other: parts}):
+                self.context.warn(f"{finding.problem}; remedy: {finding.remedy}")
+                self._namesakes |= {topic: finding, other: finding}
+        self._tables[topic] = parts
+
+    def _refuse_overwrite(self, topic: str, plan: Plan, writer: Writer) -> None:
+        """Tables of one name may share a copy only while their keys differ."""
+        if not (plan.key and self.is_copy and (shared := self._namesakes.get(topic))):
+            return
+        new_ops = ("c", "r") if topic in self._unwritten else ("c",)
+        keys, first = [], set()
+        for change in plan.changes:
+            with suppress(ValueError):  # the write refuses that record
+                identity = to_json(key := key_of(change, plan.key))
+                keys += [key] * (change.op in new_ops and identity not in first)
+                first.add(identity)
+        if keys and writer.count_keys(keys):
+            problem = f"{shared.problem}, and have a key in common"
+            raise TableError(topic, Finding(problem, shared.remedy))
 
     def _advance(self, database: Database, old: Positions, new: Positions) -> None:
         moves = [{**each._asdict(), "old": old.get(each), "new": new[each]} for each in sorted(new)]
@@ -257,6 +285,7 @@ class SqlSink(TableSink):
             triggers=self.settings.fires_triggers,
             counts=self.follows_migrations,
         )
+        self._refuse_overwrite(topic, plan, writer)
         (writer.write_keyed if plan.key else writer.write_unkeyed)(plan.changes)
         if skips_triggers:  # the next table may be a view, which needs its triggers
             database.execute("SET LOCAL session_replication_role TO DEFAULT")
