@@ -64,6 +64,19 @@ def test_byte_without_a_unicode_character_spoils_only_its_row(shop, postgres):
     assert [x["after"] for x in events(records[1::2])] == [{"id": f"{x}é", "ü": None} for x in "ab"]
 
 
+@pytest.mark.parametrize(("encoding", "text"), [("EUC_JP", "①ｱ丂髙"), ("EUC_KR", "한글")])
+def test_undefined_multibyte_character_spoils_only_its_row(shop, postgres, encoding, text):
+    shop.sql(f"create database {encoding} encoding '{encoding}' template template0")
+    rows = r"insert into 表 values (E'{0}\xfe\xfe'), ('{0}{1}')"
+    with closing(Driver(f"{postgres.url(encoding.lower())}?client_encoding=UTF8")) as other:
+        other.sql("create table 表 (名 text primary key)", rows.format("a", text))
+        records = other.open().take(1) + other.open().drain()
+        other.sql(rows.format("b", text))
+        records += other.drain()
+    assert [bool(each.error) for each in records] == [False, True, True, False]
+    assert [x["after"] for x in events(records[::3])] == [{"名": x + text} for x in "ab"]
+
+
 @pytest.mark.skipif(not Path("/usr/share/i18n/locales/is_IS").exists(), reason="needs `locales`")
 def test_money_keeps_its_amount_in_a_currency_without_cents(postgres, monkeypatch):
     postgres.run("/usr/bin/localedef", "-i", "is_IS", "-f", "ISO-8859-1", "./is_IS")

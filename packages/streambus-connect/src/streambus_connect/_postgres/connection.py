@@ -14,10 +14,11 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import msgspec
 import psycopg
+from psycopg import sql
 from psycopg.conninfo import conninfo_to_dict
 from psycopg.pq import DiagnosticField, ExecStatus
-from psycopg.sql import quote
 
+from streambus_connect._postgres.encodings import client_codec
 from streambus_connect.errors import OutageError
 
 if TYPE_CHECKING:
@@ -54,13 +55,6 @@ _SESSION = """
     SELECT pg_catalog.scale(0::pg_catalog.money::numeric), pg_catalog.getdatabaseencoding(),
         pg_catalog.pg_backend_pid()
 """
-_CODECS = {
-    "SQL_ASCII": "utf-8",
-    "LATIN3": "iso8859-3",
-    **{f"ISO_8859_{each}": f"iso8859-{each}" for each in (6, 7, 8)},
-    **{f"WIN{each}": f"cp{each}" for each in (874, *range(1250, 1259))},
-}
-"""The server accepts bytes in these encodings that it cannot convert, which would end a stream."""
 _GATHER_S = 0.002
 """The pause before a wait for COPY data. It avoids waking up for each message."""
 
@@ -72,6 +66,13 @@ class UndefinedObjectError(OutageError):
 def identifier(*parts: str) -> str:
     """Quote a name for SQL."""
     return ".".join('"' + each.replace('"', '""') + '"' for each in parts)
+
+
+def quote(value: object) -> str:
+    """A literal for SQL. libpq would check a text against its last connection's encoding."""
+    if not isinstance(value, str):
+        return sql.quote(value)
+    return "E'" + value.replace("\\", "\\\\").replace("'", "''") + "'"
 
 
 @contextmanager
@@ -117,8 +118,9 @@ class Connection:
             self.execute("IDENTIFY_SYSTEM")
         scale, encoding, pid = self.execute(_SESSION)
         self.money_scale, values = int(scale), dict(_SETTINGS)
-        if encoding == "SQL_ASCII" or (replication and encoding in _CODECS):
-            values["client_encoding"], self.codec = encoding, _CODECS[encoding]
+        is_raw = replication or encoding == "SQL_ASCII"
+        if is_raw and (codec := client_codec(encoding, self.execute)):
+            values["client_encoding"], self.codec = encoding, codec
         if self.version >= 17:
             values["transaction_timeout"] = "0"
         if self.version >= 14 and (replication or int(pid) == self._libpq.backend_pid):
