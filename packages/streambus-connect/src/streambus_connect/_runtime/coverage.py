@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from streambus_client import Producer, TopicPartition
     from streambus_connect._runtime.task import Task
 
-Missed = Literal["history", "position", "snapshot", "truncate", "rows", "others"]
+Missed = Literal["history", "compacted", "position", "snapshot", "truncate", "rows", "others"]
 _SURPLUS = (
     "if the table has no other writer, set exclusive = true and run `{reset} --to earliest`;"
     " to keep the rows, run `{reset} --accept-gap`"
@@ -45,6 +45,13 @@ _MISSED = {
     "history": (
         "the first changes of {topic} were deleted before the sink began",
         "if the copy lacks rows, {snapshot}; if this state remains, run `{reset} --accept-gap`",
+    ),
+    "compacted": (
+        (
+            "compaction may have removed TOAST values from {topic} before the sink read them, which"
+            " REPLICA IDENTITY FULL prevents"
+        ),
+        "{snapshot}; if this state remains, run `{reset} --accept-gap`",
     ),
     "position": (
         "the destination has lost its position in {topic}, so it may lack earlier records",
@@ -74,6 +81,7 @@ class Entry(msgspec.Struct, frozen=True, kw_only=True):
         snapshot_ms: The time of the last snapshot that the sink has followed or reported.
         since: The start of the last snapshot that has replaced the earlier rows.
         is_moved: Whether a reset since then may have skipped records.
+        compacted_until: A record before this offset may have replaced one that the sink lacks.
     """
 
     version: Literal[1] = 1
@@ -84,6 +92,7 @@ class Entry(msgspec.Struct, frozen=True, kw_only=True):
     snapshot_ms: int = 0
     since: int | None = None
     is_moved: bool = False
+    compacted_until: int = 0
 
 
 def resume(

@@ -12,17 +12,17 @@ The positions move last, so a crash or a restored destination repeats all steps.
 
 from __future__ import annotations
 
-from contextlib import closing, suppress
+from contextlib import closing
 from typing import TYPE_CHECKING, Any, Literal
 
 from streambus_client import TopicPartition
-from streambus_client.errors import NotAllowedError
 from streambus_connect._failure_points import failure_points
 from streambus_connect._plugin import Position
 from streambus_connect._rows.changes import is_envelope
 from streambus_connect._rows.history import History
 from streambus_connect._rows.reader import RowReader, origins_of
 from streambus_connect._runtime.cluster import retained_offsets
+from streambus_connect._runtime.compaction import is_compacted
 from streambus_connect._runtime.positions import select, verified_offsets
 from streambus_connect._runtime.replays import without_foreign_replays
 from streambus_connect.errors import InvalidRecordError
@@ -106,7 +106,9 @@ class Replacement:
                 missed = yield from self._remove(history)
         has_doubt = is_moved or any(x.missed not in (None, "others") for x in entries.values())
         has_expired = any(each.start > firsts.get(where, 0) for where, each in retained.items())
-        if missed and (has_doubt or has_expired or self._is_compacted()):
+        if missed and (
+            has_doubt or has_expired or is_compacted(self._task.admin, marker.topic) is not False
+        ):
             missed = "rows"
         if sink.follows_migrations and marker.topic in sink.definitions:
             stored = {x: destination.stored[x] for x in positions if x in destination.stored}
@@ -114,12 +116,6 @@ class Replacement:
                 sink.migrate(marker.topic, stored, is_replaced=not missed)
         destination.write([], {where: Position(offset) for where, offset in starts.items()})
         coverage.on_replaced(starts, marker.time_ms, missed)
-
-    def _is_compacted(self) -> bool:
-        with suppress(NotAllowedError):
-            config = self._task.admin.describe_topic(self._marker.topic).config
-            return "compact" in config["cleanup_policy"]
-        return True
 
     def _decoded(self, batch: RecordColumns) -> Iterator[tuple[int, Any, Any]]:
         """The offset, key and value of each record that the sink could have written."""

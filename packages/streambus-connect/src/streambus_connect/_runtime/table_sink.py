@@ -17,6 +17,7 @@ from streambus_connect._failure_points import failure_points
 from streambus_connect._plugin import Position, TableState
 from streambus_connect._rows.tables import MigrationError
 from streambus_connect._runtime.cluster import available_offsets
+from streambus_connect._runtime.compaction import CompactionCheck
 from streambus_connect._runtime.markers import Marker, MarkerReader
 from streambus_connect._runtime.ordered_sink import OrderedAttempt
 from streambus_connect._runtime.replacement import Replacement, next_step
@@ -25,7 +26,7 @@ from streambus_connect.errors import ConflictError, InvalidRecordError, OutageEr
 if TYPE_CHECKING:
     from collections.abc import Generator, Mapping
 
-    from streambus_client import Producer
+    from streambus_client import Producer, RecordColumns
     from streambus_connect._config.options import BatchSinkOptions
     from streambus_connect._plugin import Positions
     from streambus_connect._rows.tables import TableSink
@@ -52,6 +53,7 @@ class TableAttempt(OrderedAttempt):
     ) -> None:
         super().__init__(task, options, sink, producer)
         self._markers = MarkerReader(task)
+        self._compaction = CompactionCheck(task.admin, self._coverage)
         self._reviewed: dict[str, list[Marker]] = {}
         self._resume_at: dict[str, float] = {}  # of the paused topics
         self._retry_s: dict[str, float] = {}
@@ -112,6 +114,12 @@ class TableAttempt(OrderedAttempt):
         for topic in [x for x, at in self._resume_at.items() if at <= time.monotonic()]:
             self._resume(topic)
         super()._poll(min(wait_s, 0.05) if self._replacements else wait_s)
+
+    def _hold(self, batch: RecordColumns) -> None:
+        where = TopicPartition(batch.topic, batch.partition)
+        expected = max(self._received[where], self._starts[where])
+        super()._hold(batch)
+        self._compaction.add(batch, expected, has_commits=batch.topic in self._markers.by_topic)
 
     def _advance(self, topic: str) -> None:
         try:

@@ -1,0 +1,83 @@
+"""Notices when compaction may have removed a TOAST value before a sink has read it.
+
+An update that omits an unchanged value replaces the record that had the value. Compaction leaves a
+gap in the offsets, and the replacing record lies between that gap and the partition's present end.
+An aborted transaction looks the same. A commit marker does not: it takes one offset, between
+records that the source has read at different times.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from itertools import pairwise
+from typing import TYPE_CHECKING
+
+from msgspec.structs import replace
+
+from streambus_client import TopicPartition
+from streambus_client.errors import NotAllowedError
+from streambus_connect._rows.reader import RowReader
+from streambus_connect._runtime.cluster import available_offsets
+from streambus_connect.errors import InvalidRecordError, OutageError
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from streambus_client import Admin, RecordColumns
+    from streambus_connect._runtime.coverage import Coverage
+
+
+def is_compacted(admin: Admin, topic: str) -> bool | None:
+    """Whether a topic is compacted; None if an ACL denies its settings."""
+    with suppress(NotAllowedError):
+        return "compact" in admin.describe_topic(topic).config["cleanup_policy"]
+    return None
+
+
+def _read_time(values: Sequence[bytes | None]) -> bytes:
+    """The ``ts_ns`` that ends the last envelope. A tombstone has the time of its delete."""
+    value = next(filter(None, reversed(values)), b"")
+    return value.rpartition(b'"ts_ns":')[2][:19]
+
+
+def has_gap(batch: RecordColumns, expected: int, read_time: bytes, *, has_commits: bool) -> bool:
+    """Whether records are missing, given the offset and time that the batch continues. Pure."""
+    if batch.offsets[-1] - expected < batch.record_count:
+        return False
+    for index, (last, offset) in enumerate(pairwise([expected - 1, *batch.offsets])):
+        if offset - last > 1:
+            before = _read_time(batch.values[max(index - 2, 0) : index]) or read_time
+            after = _read_time([batch.values[index]])
+            if not (has_commits and offset - last == 2 and before and after and before != after):
+                return True
+    return False
+
+
+class CompactionCheck:
+    """Reports a topic as stale before an incomplete change after a gap is written."""
+
+    def __init__(self, admin: Admin, coverage: Coverage) -> None:
+        self._admin, self._coverage, self._reader = admin, coverage, RowReader(admin)
+        self._last: dict[TopicPartition, tuple[int, bytes]] = {}  # the next offset, and the time
+
+    def add(self, batch: RecordColumns, expected: int, *, has_commits: bool) -> None:
+        """Examine the batch that follows an offset."""
+        where = TopicPartition(batch.topic, batch.partition)
+        entry, (offset, read_time) = self._coverage.entries[where], self._last.get(where, (0, b""))
+        read_time = read_time if offset == expected else b""
+        self._last[where] = batch.offsets[-1] + 1, _read_time(batch.values[-2:]) or read_time
+        if entry.missed not in (None, "others"):
+            return
+        is_incomplete = has_gap(batch, expected, read_time, has_commits=has_commits)
+        if is_incomplete and is_compacted(self._admin, batch.topic):
+            if (offsets := available_offsets(self._admin, batch.topic)[where]) is None:
+                raise OutageError(f"{where} is unavailable")
+            entry = replace(entry, compacted_until=offsets.stop)
+        if batch.offsets[0] < entry.compacted_until and self._may_omit_values(batch):
+            entry = replace(entry, missed="compacted")
+        self._coverage.store({where: entry})
+
+    def _may_omit_values(self, batch: RecordColumns) -> bool:
+        with suppress(InvalidRecordError):
+            return any(x.is_partial for x in self._reader.changes([batch], envelopes=True, key=()))
+        return True
