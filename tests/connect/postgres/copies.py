@@ -1,5 +1,6 @@
 """A source database, a SQL copy and a Delta copy, and an operator who follows printed remedies."""
 
+import json
 import re
 import shlex
 import time
@@ -11,8 +12,8 @@ from tests.connect.commands import connect
 from tests.connect.lake.lakes import delta_rows
 from tests.support.waiting import wait_until
 
-_PATIENCE_S = 1.5
-"""How long a problem must last before the operator acts. Many end without a remedy."""
+_WAIT_S, _REPEAT_S = 0.7, 3
+"""How long a problem must last before the operator acts, and before the operator acts again."""
 
 
 def _texts(rows, names):
@@ -25,6 +26,7 @@ class Copies:
 
     def __init__(self, pipeline, url):
         self.pipeline, self.running, self.followed = pipeline, {}, []
+        self._lakes = {}  # the last commit and the rows of each Delta table
         self._connection = pipeline.enter_context(psycopg.connect(url, autocommit=True))
         self.sql("create schema copy")
         sink = {"topics": ["shop.*"], "mode": "cdc", "flush_ms": 50}
@@ -73,9 +75,17 @@ class Copies:
 
     def rows(self, name, table):
         if name == "lake":
-            return delta_rows(self.pipeline.folder / "lake" / f"shop.public.{table}")
+            path = self.pipeline.folder / "lake" / f"shop.public.{table}"
+            last = [each.read_bytes() for each in sorted(path.glob("_delta_log/*.json"))[-1:]]
+            if table not in self._lakes or self._lakes[table][0] != last:
+                self._lakes[table] = last, delta_rows(path)
+            return self._lakes[table][1]
         schema = "copy" if name == "copy" else "public"
-        return [x for [x] in self.sql(f"select to_json(r) from {schema}.{table} r")]
+        try:
+            return [x for [x] in self.sql(f"select to_json(r) from {schema}.{table} r")]
+        except psycopg.errors.UndefinedTable:  # the sink has yet to create it
+            assert name == "copy"
+            return []
 
     def differences(self, tables):
         """Each copy's missing and surplus rows. Columns named `card…` are excluded."""
@@ -97,7 +107,9 @@ class Copies:
             yield from (
                 (name, each.remedy)
                 for each in status.tables
-                if each.is_error or each.reason == "detach"
+                if each.is_error
+                or each.reason == "detach"
+                or (each.phase == "withheld" and ".card" not in each.problem.split()[0])
             )
 
     def follow(self, name, remedy):
@@ -107,6 +119,10 @@ class Copies:
             self.settings[name]["exclusive"] = True
         if command := re.search("`streambus connect reset FILE ([^`]+)`", remedy):
             self.reset(*shlex.split(command[1]))
+        elif listed := re.search(r" columns = (\[.*\])", remedy):
+            self.settings[name]["columns"] = json.loads(listed[1])
+            self.stop(name)
+            self.start(name)
         elif remedy.endswith(";"):
             self.sql(remedy)
         else:
@@ -116,16 +132,18 @@ class Copies:
     def settle(self, *tables, timeout_s=120):
         """Wait until all copies are equal and healthy."""
         self.start()
-        seen, since, deadline = None, 0, time.monotonic() + timeout_s
+        tried, seen, since, deadline = [], None, 0, time.monotonic() + timeout_s
         while (remedy := next(self.remedies(), None)) or next(self.differences(tables), None):
             statuses = [each.status for each in self.running.values()]
             assert time.monotonic() < deadline, "\n".join(
                 [*self.differences(tables), *map(repr, statuses)]
             )
             now = remedy, [each.records for each in statuses]
+            wait_s = _REPEAT_S if remedy in tried else _WAIT_S
             if now != seen or any(each.snapshot for each in statuses):
                 seen, since = now, time.monotonic()
-            elif remedy and time.monotonic() > since + _PATIENCE_S:
+            elif remedy and time.monotonic() > since + wait_s:
                 self.follow(*remedy)
+                tried.append(remedy)
                 seen = None
-            time.sleep(0.2)
+            time.sleep(0.1)

@@ -5,7 +5,9 @@ STREAMBUS_TEST_SEQUENCES=0:200 selects other seeds, and STREAMBUS_TEST_POSTGRES 
 
 import os
 import shutil
+import time
 from contextlib import suppress
+from functools import partial
 from random import Random
 from threading import current_thread, main_thread
 
@@ -15,13 +17,14 @@ import pytest
 from streambus_connect._failure_points import intercepted
 from streambus_connect.errors import OutageError
 from tests.connect.postgres.driver import LARGE
+from tests.support.waiting import wait_until
 
 SEEDS = range(*map(int, os.environ.get("STREAMBUS_TEST_SEQUENCES", "0:2").split(":")))
 COLUMNS = "id int not null, u int, v text, n int, m public.mood default 'sad', big text"
 TABLES = {
     "keyed": f"create table keyed ({COLUMNS}, primary key (id), unique (u))",
     "keyless": f"create table keyless ({COLUMNS}); alter table keyless replica identity full",
-    "secret": f"create table secret ({COLUMNS}, card text default 'hush', primary key (id))",
+    "secret": f"create table secret ({COLUMNS}, card text default 'hush!', primary key (id))",
     "parted": f"create table parted ({COLUMNS}, primary key (id)) partition by range (id);"
     " create table rest partition of parted default",
 }
@@ -33,6 +36,8 @@ WRITES = [
     "update {t} set u = {b} where id = {a}",
     "update {t} set id = {b} where id = {a}",
     f"update {{t}} set big = {LARGE} || {{i}} where id = {{a}}",
+    f"update {{t}} set big = {LARGE} || {{i}} where id < {{a}}; update {{t}} set n = n + 1",
+    "update {t} set m = 'glad' where id = {a}",
     "delete from {t} where id = {a}",
 ]
 REKEY = "alter table {t} drop constraint {t}_pkey, add primary key "
@@ -48,6 +53,13 @@ MIGRATIONS = [
     ("alter table {t} alter u type int using u + 1", None),
     ("alter table {t} alter id type bigint", ...),
     ("alter table {t} alter id type int using id + 1", None),
+    ("alter table {t} alter v type varchar(40)", ...),
+    ("alter table {t} alter v set default 'd{i}'", None),
+    ("alter table {t} alter n set not null", None),
+    ("alter table {t} drop constraint {t}_u_key", ...),
+    ("alter table {t} add c{i} serial; alter table {t} alter c{i} set default 0", None),
+    ("alter table {t} rename v to x; alter table {t} add v text; alter table {t} drop x", None),
+    ("alter type mood add value 'glad'", None),
     ("alter table {t} replica identity full", None),
     (REKEY + "(id, n)", ...),
     ("alter type mood rename value 'sad' to 'blue'", None),
@@ -70,6 +82,13 @@ MIGRATIONS = [
         None,
     ),
     ("truncate low", None),
+    (
+        (
+            "delete from parted where id = 9;"
+            " create table high partition of parted for values from (9) to (10)"
+        ),
+        None,
+    ),
     ("alter table parted detach partition low; drop table low", None),
     (
         (
@@ -90,14 +109,20 @@ MIGRATIONS = [
 
 
 class Sequence:
-    def __init__(self, copies, seed):
+    def __init__(self, copies, postgres, seed):
+        self.postgres = postgres
         self.copies, self.random, self.count = copies, Random(seed), 0
         self.tables = self.random.sample(list(TABLES), 2)
-        self.points_left = 0
+        self.points_left, self.follows = 0, seed % 2 == 1
+        if self.follows:
+            copies.settings["copy"]["follow_migrations"] = True
         copies.sql("create type mood as enum ('sad')")
         for name in self.tables:
-            copies.both(TABLES[name])
-            copies.sql(f"alter table copy.{name} alter m type text")
+            if self.follows:
+                copies.sql(TABLES[name])
+            else:
+                copies.both(TABLES[name])
+                copies.sql(f"alter table copy.{name} alter m type text, alter m drop default")
             if name == "parted":
                 copies.sql("create table low partition of parted for values from (0) to (4)")
             copies.sql(f"insert into {name} select i, i, 'v', 0 from generate_series(1, 6) i")
@@ -113,7 +138,7 @@ class Sequence:
 
     def attempt(self, statement, other=None, number=None):
         """Run a statement, unless the present schema or rows refuse it."""
-        random = self.random
+        random, other = self.random, other and not self.follows
         values = {"t": random.choice(self.tables), "i": number or random.randrange(1000)}
         text = statement.format(a=random.randrange(10), b=random.randrange(10), **values)
         with suppress(psycopg.IntegrityError, psycopg.DataError, psycopg.ProgrammingError):
@@ -143,6 +168,31 @@ class Sequence:
     def crash(self):
         self.points_left = self.random.randint(1, 25)
 
+    def kill(self):
+        """Unlike a crash at a failure point, SIGKILL leaves transactions and sessions open."""
+        copies, name = self.copies, self.random.choice(list(self.copies.settings))
+        self.settle()
+        copies.stop(name)
+        with copies.pipeline.process(copies.file(name)):
+            group = partial(copies.pipeline.admin.describe_group, f"connect-{name}")
+            wait_until(lambda: group().members, timeout_s=120, pause_s=0.1)
+            for _ in range(self.random.randint(2, 8)):
+                time.sleep(0.1)
+                self.write()
+        copies.start(name)
+
+    def disconnect(self):
+        self.copies.sql(
+            "select pg_terminate_backend(pid) from pg_stat_activity"
+            " where datname = current_database() and pid <> pg_backend_pid()"
+        )
+
+    def copy_excluded_values(self):
+        self.count += 1
+        statement = "alter table {t} add card{i} text; update {t} set card{i} = s.card,"
+        if self.attempt(statement + " n = {t}.n + 1000 from secret s", number=self.count):
+            self.settle()  # the source can only find the values that the original still has
+
     def on_point(self, name):
         if self.points_left and current_thread() is not main_thread():
             self.points_left -= 1
@@ -157,10 +207,11 @@ class Sequence:
         admin.alter_topic(topic, partitions=len(admin.offsets(topic)) + 1)
 
     def compact(self):
-        """A compacted topic needs keys, and changes with all their values."""
+        """A compacted topic needs keys. Without whole rows, it can lose TOAST values."""
         if not (name := next((x for x in self.tables if x in ("keyed", "secret")), None)):
             return
-        self.copies.sql(f"alter table {name} replica identity full; update {name} set n = n")
+        if self.random.random() < 0.3:
+            self.copies.sql(f"alter table {name} replica identity full")
         config = {"cleanup_policy": "compact", "max_compaction_lag_ms": 100}
         self.copies.pipeline.admin.alter_topic(f"shop.public.{name}", config=config)
 
@@ -182,12 +233,14 @@ class Sequence:
     def restore_copies(self):
         copies, folder = self.copies, self.copies.pipeline.folder
         copies.stop("copy", "lake")
-        restore = self._back_up([f"copy.{each}" for each in (*self.tables, "offsets")])
+        url, dump = copies.settings["copy"]["url"], self.postgres.folder / "dump"
+        self.postgres.run("pg_dump", "--schema=copy", "--format=custom", "--file", dump, url)
         shutil.copytree(folder / "lake", folder / "saved")
         self.write()
         self.settle()
         copies.stop("copy", "lake")
-        copies.sql(restore)
+        copies.sql("drop schema copy cascade")
+        self.postgres.run("pg_restore", "--dbname", url, dump)
         shutil.rmtree(folder / "lake")
         (folder / "saved").rename(folder / "lake")
 
@@ -199,7 +252,10 @@ STEPS = {
     Sequence.settle: 2,
     Sequence.lose_slot: 1,
     Sequence.add_partition: 1,
-    Sequence.compact: 1,
+    Sequence.compact: 2,
+    Sequence.disconnect: 1,
+    Sequence.kill: 0.3,
+    Sequence.copy_excluded_values: 1,
     Sequence.restore_source: 1,
     Sequence.restore_copies: 1,
 }
@@ -207,8 +263,8 @@ STEPS = {
 
 @pytest.mark.streambus(retention_check_ms=500)
 @pytest.mark.parametrize("seed", SEEDS)
-def test_copies_equal_their_source_and_hold_no_excluded_value(copies, seed):
-    sequence = Sequence(copies, seed)
+def test_copies_equal_their_source_and_hold_no_excluded_value(copies, postgres, seed):
+    sequence = Sequence(copies, postgres, seed)
     sequence.settle()
     with intercepted(sequence.on_point):
         for step in sequence.random.choices([*STEPS], [*STEPS.values()], k=8):
