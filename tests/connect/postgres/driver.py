@@ -82,7 +82,8 @@ class Driver:
 
         def has_all():
             records.extend(self.read())
-            return self.position["lsn"] >= end and not self.position["pending"]
+            paused = {each.table for each in self.context.tables if each.phase == "paused"}
+            return self.position["lsn"] >= end and paused.issuperset(self.position["pending"])
 
         wait_until(has_all, timeout_s=60, pause_s=0)
         return records

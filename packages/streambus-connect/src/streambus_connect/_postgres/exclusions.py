@@ -7,7 +7,7 @@ Rules:
     1. A table or column keeps its exclusion when it is renamed or detached.
     2. A table that resembles one with an exclusion may be its copy, and gets that exclusion. So
        may a column that is added beside an excluded one.
-    3. An exact name in ``tables`` or ``columns`` overrides rules 1 and 2.
+    3. An exact name in ``tables`` or ``columns`` overrides rules 1 and 2, but not `ColumnHistory`.
     4. An exclusion ends when its origin exists, and the settings no longer exclude it.
     5. A record key gains no hidden column, unless ``key_columns`` permits that.
     6. A root does not publish the rows of an excluded table that was attached to it.
@@ -17,6 +17,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from streambus_connect._postgres.columns import ColumnHistory
 from streambus_connect._postgres.settings import PostgresSettings, is_name, matches
 from streambus_connect._postgres.shapes import stored_key
 
@@ -61,6 +62,7 @@ class Exclusions:
         self._tables: dict[int, Table] = {}
         self._marks: dict[int, dict[int, str]] = {}  # the origin, by OID and column number
         self._followed: object = None
+        self.history = ColumnHistory(settings, lineage, self._permits)
         self.forget(())
 
     @property
@@ -69,6 +71,35 @@ class Exclusions:
         settings, lineage = self._settings, self.lineage
         has_patterns = settings.exclude_tables or settings.exclude_columns
         return bool(has_patterns or lineage.origins or lineage.aliases)
+
+    @property
+    def hide_anything(self) -> bool:
+        """Whether there are exclusions, or an allow-list."""
+        return self.are_used or "*" not in self._settings.columns
+
+    def marks(self, oid: int) -> Mapping[int, str]:
+        """The origins of a table's exclusions, by column number."""
+        return self._marks.get(oid, {})
+
+    def _permits(self, oid: int, number: int, name: str) -> bool:
+        is_named = name in self._settings.columns
+        return self._settings.includes(name) and (is_named or number not in self.marks(oid))
+
+    def on_checked(self, oid: int, number: int, origin: str | None) -> None:
+        """Note whose values a new column has: none, an origin's, or other unpublished ones."""
+        self.history.on_checked(oid, number, is_copy=origin is not None)
+        if origin:
+            self._mark(oid, number, origin)
+
+    def lost_origin(self) -> str | None:
+        """An origin whose data was just dropped, and may have moved; empty for a table."""
+        dropped, published = self.dropped(), dict(self.lineage.published)
+        for origin, places in self.lineage.origins.items():
+            oid, number = places[0]
+            is_secret = number or (origin in self._settings.exclude_tables and oid not in published)
+            if is_secret and dropped.issuperset(places):
+                return origin if number else ""
+        return None
 
     def _excludes(self, name: str, number: int) -> bool:
         settings = self._settings
@@ -81,6 +112,7 @@ class Exclusions:
 
     def forget(self, places: Collection[Place]) -> None:
         """End the exclusion of some places."""
+        self.history.forget(places)
         origins, self.lineage.origins, self._marks = self.lineage.origins, {}, {}
         for origin, marked in origins.items():
             for each in marked:
@@ -89,9 +121,10 @@ class Exclusions:
 
     def dropped(self) -> set[Place]:
         """The excluded places that no longer exist. Unread changes can still contain them."""
-        tables = (self._tables[oid] for oid in self._marks if oid in self._tables)
+        places = self.history.places().union(*self.lineage.origins.values())
+        tables = (self._tables[oid] for oid in self._tables.keys() & dict(places))
         present = {(x.oid, number) for x in tables for number, _ in _names(x, x.name)}
-        return {x for each in self.lineage.origins.values() for x in each} - present
+        return places - present
 
     def suspect(
         self, tables: list[Table], members: Collection[int], altered: Mapping[Place, bool]
@@ -130,10 +163,12 @@ class Exclusions:
             self._accept_partitions(marked, {x.oid: x for x in members.values()})
         else:
             self.lineage.seen, self.lineage.columns, self.lineage.partitions = None, {}, []
-        if self.are_used or self._settings.columns != ("*",):
+        if self.hide_anything:
+            self.history.follow(tables, self._marks)
             self._accept_keys(members)
         else:
-            self.lineage.keys = None
+            self.lineage.keys = self.lineage.patterns = None
+            self.lineage.history, self.lineage.renamed = {}, []
 
     def _accept_partitions(self, marked: set[int], members: Mapping[int, Member]) -> None:
         """Excluding a partition has no effect on its root, unless it was a table of its own."""
@@ -152,7 +187,9 @@ class Exclusions:
         for table in (x for x in self._tables.values() if self._settings.captures(x.name)):
             member, hidden = members.get(table.name), self.withheld_keys(table)
             if hidden and member and member.shape and member.oid == table.oid:
+                unchecked = self.history.of(table.oid).unchecked
                 hidden &= stored_key(member.shape, table.layout)
+                hidden -= {x.name for x in table.layout.fields if x.number in unchecked}
             elif self.lineage.keys is not None:
                 continue
             accepted += [f"{table.name}.{each}" for each in sorted(hidden)]
@@ -308,12 +345,11 @@ class Exclusions:
 
     def hidden(self, oid: int, table: str, columns: Iterable[tuple[int, str]]) -> set[str]:
         """Which of these columns, each with its number, record values must not contain."""
-        settings, marks = self._settings, self._marks.get(oid, {})
         return {
             name
             for number, name in columns
-            if not settings.includes(f"{table}.{name}")
-            or (number in marks and f"{table}.{name}" not in settings.columns)
+            if not self._permits(oid, number, f"{table}.{name}")
+            or self.history.withholds(oid, number, table, name)
         }
 
     def hidden_in_change(
@@ -324,7 +360,7 @@ class Exclusions:
         if self.hides_table(oid, table) and (oid, table) not in self.lineage.published:
             return None
         found = {each for each in sent if not settings.includes(f"{table}.{each}")}
-        if not self.are_used:
+        if not self.hide_anything:
             return found
         if now:
             self._mark_names(oid, ((x.number, f"{now.name}.{x.name}") for x in fields))
@@ -337,10 +373,10 @@ class Exclusions:
             kept = [name for number, name in names.items() if number in first]
             added = set(sent[len(kept) :]).difference(kept, first.values())
             found |= {each for each in added if f"{table}.{each}" not in settings.columns}
-        for number, origin in self._marks.get(oid, {}).items():
-            known = {origin.rpartition(".")[2], names.get(number, "")}
+        for number in {*self.marks(oid), *self.history.of(oid).unpublished}:
+            known = {self.marks(oid).get(number, "").rpartition(".")[2], names.get(number, "")}
             possible = possible_names(number, known, sent, fields)
-            found |= {each for each in possible if f"{table}.{each}" not in settings.columns}
+            found |= self.hidden(oid, table, ((number, each) for each in possible))
         return found
 
     def hidden_in_unseen(self, oid: int, table: str, sent: Sequence[str]) -> set[str] | None:
@@ -358,7 +394,7 @@ class Exclusions:
             return
         for each in table.layout.fields:
             name = f"{table.name}.{each.name}"
-            if each.number in marks and settings.includes(name) and name not in settings.columns:
+            if settings.includes(name) and not self._permits(table.oid, each.number, name):
                 yield each.number, name, marks[each.number]
 
 

@@ -175,7 +175,8 @@ class Members:
 
     def _compare_shapes(self) -> None:
         labels, settings = read_labels(self._connection), self._settings
-        marks = [*map(tuple, self._position.lineage.origins.values())]
+        lineage = self._position.lineage
+        marks = [*map(tuple, lineage.origins.values()), lineage.renamed]
         inputs = self._publication.tables, list(self._position.tables), labels, marks
         if inputs == self._compared:
             return
@@ -235,11 +236,11 @@ class Members:
         position.tables[name] = member  # a new object ends a round whose snapshot may be older
 
     def _forget_dropped(self) -> None:
-        """Forget dropped tables and columns once the stream has passed their last change."""
-        exclusions = self._publication.exclusions
+        """Forget dropped tables and columns once no unread change or new table can hold them."""
+        exclusions, is_copying = self._publication.exclusions, self._position.pending or self.paused
         if (dropped := exclusions.dropped()) != self._dropped:
             self._dropped, self._dropped_lsn = dropped, self._connection.end_lsn()
-        elif dropped and self._position.lsn >= self._dropped_lsn:
+        elif dropped and self._position.lsn >= self._dropped_lsn and not is_copying:
             exclusions.forget(dropped)
 
     def states(self) -> Iterator[TableState]:
@@ -257,6 +258,13 @@ class Members:
                 is_error = reason not in ("detach", "emptied")
                 code = "truncate" if reason == "emptied" else reason
                 yield TableState(name, "stale", code, problem.format(name), remedy, is_error)
+        for each in self._publication.tables.values():
+            for number, name in self._publication.exclusions.history.withheld(each):
+                entries = [*self._settings.columns, f"{name}#{number}"]
+                listed = json.dumps(entries, ensure_ascii=False)
+                problem = f"{name} is not published, because it may hold an unpublished column"
+                remedy = f"add it to exclude_columns, or publish it with columns = {listed}"
+                yield TableState(each.name, "withheld", "unpublished", problem, remedy)
         for each in self._publication.outermost:
             for number, name, origin in self._publication.exclusions.withheld(each):
                 key = "columns" if number else "tables"

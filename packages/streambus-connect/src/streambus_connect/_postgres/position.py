@@ -103,6 +103,22 @@ class Member(Struct, omit_defaults=True):
         return (self.oid, self.entry, self.omitted) == (earlier.oid, earlier.entry, earlier.omitted)
 
 
+class Columns(Struct, array_like=True):
+    """What a position stores about a table's columns, if the settings hide anything.
+
+    Attributes:
+        is_new: Whether the table was created after the first look at the catalog.
+        width: The highest column number so far.
+        unchecked: The new columns whose values have not been compared with unpublished ones.
+        unpublished: By number, a checksum of the name under which a column was last unpublished.
+    """
+
+    is_new: bool
+    width: int = 0
+    unchecked: list[int] = field(default_factory=list)
+    unpublished: dict[int, int] = field(default_factory=dict)
+
+
 class Lineage(Struct, omit_defaults=True):
     """What a position stores about exclusions.
 
@@ -114,6 +130,9 @@ class Lineage(Struct, omit_defaults=True):
         columns: For each table with an excluded column, the columns that it had then, by number.
         partitions: The partitions with excluded names that have always belonged to their root.
         keys: The hidden columns that record keys may contain; None before the first look.
+        history: The new and the unpublished columns of each table, by OID.
+        patterns: A checksum of the settings that select columns; None before the first look.
+        renamed: The permitted names under which ``history`` withholds columns.
     """
 
     origins: dict[str, list[Place]] = field(default_factory=dict)
@@ -123,10 +142,13 @@ class Lineage(Struct, omit_defaults=True):
     columns: dict[int, list[tuple[int, str]]] = field(default_factory=dict)
     partitions: list[int] = field(default_factory=list)
     keys: list[str] | None = None
+    history: dict[int, Columns] = field(default_factory=dict)
+    patterns: int | None = None
+    renamed: list[str] = field(default_factory=list)
 
     def by_name(self) -> Lineage:
         """The part that remains valid in a database with other OIDs."""
-        return Lineage(aliases=self.aliases, keys=self.keys)
+        return Lineage(aliases=self.aliases, keys=self.keys, renamed=self.renamed)
 
 
 class Position(Struct, kw_only=True):

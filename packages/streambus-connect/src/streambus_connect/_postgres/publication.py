@@ -11,11 +11,10 @@ from collections import Counter
 from typing import TYPE_CHECKING
 
 from msgspec import Struct
-from psycopg.sql import quote
 
 from streambus_connect._plugin import Context, Finding, TableState
 from streambus_connect._postgres.catalog import read_altered, read_definition, read_layouts
-from streambus_connect._postgres.connection import Connection, identifier
+from streambus_connect._postgres.connection import Connection, identifier, quote
 from streambus_connect._postgres.exclusions import Exclusions
 from streambus_connect._postgres.position import Lineage, Position, gap_error
 from streambus_connect._postgres.records import outbox_columns
@@ -99,7 +98,9 @@ class Publication:
     def _read_tables(self) -> list[Table]:
         tables = read_tables(self._connection, self.name)
         oids = {
-            x.oid for x in tables if self.exclusions.are_used or self._settings.captures(x.name)
+            x.oid
+            for x in tables
+            if self.exclusions.hide_anything or self._settings.captures(x.name)
         }
         needed = {(x.oid, x.revision): x for x in tables if x.oid in oids or x.ancestors & oids}
         fresh = read_layouts(self._connection, [x[0] for x in needed if x not in self._layouts])

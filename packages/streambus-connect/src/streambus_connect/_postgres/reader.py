@@ -33,6 +33,7 @@ from streambus_connect._postgres.pgoutput import (
     Relation,
     Truncate,
 )
+from streambus_connect._postgres.probes import Probe
 from streambus_connect._postgres.records import (
     Batch,
     OutboxFormat,
@@ -80,6 +81,8 @@ class Reader:
         self._publication, self._slot, self._position = publication, slot, position
         self.members = Members(settings, context, connection, publication, position)
         self._formats: dict[int, TableFormat | OutboxFormat | None] = {}
+        self._probes: dict[int, Probe] = {}  # of the formats with unchecked columns
+        self._copies: dict[int, set[str]] = {}  # the columns that they have found
         self._topics: dict[str, str] = {}
         self._tables: dict[str, TableId] = {}  # by topic
         self._definitions = Definitions(settings, connection, publication)
@@ -145,7 +148,7 @@ class Reader:
 
     def _reconcile(self) -> None:
         settings, lineage = self._settings, self._position.lineage
-        withheld = dict(lineage.aliases)
+        withheld = [*lineage.aliases, *lineage.renamed]
         added = self.members.reconcile(snapshot=settings.snapshot)
         prefix, selected = settings.topic_prefix or self._context.name, self._publication.tables
         for name in selected.keys() & self._position.tables.keys() - self._topics.keys():
@@ -158,7 +161,7 @@ class Reader:
             )
             found = self._definitions.by_name.items()
             self._defined = {self._publication.topic(name): each for name, each in found}
-        if lineage.aliases != withheld or (added and withheld):
+        if [*lineage.aliases, *lineage.renamed] != withheld or (added and withheld):
             self._formats.clear()
         paused = {x.oid for x in self._publication.tables.values() if x.name in self.members.paused}
         for oid, lsn in self._omitted_until.items():
@@ -198,6 +201,9 @@ class Reader:
                 yield
             if self._pending():
                 yield from self._round()
+                if self._publication.exclusions.hide_anything:  # the copy may have found more
+                    self._formats.clear()
+                    self._reconcile()
             else:
                 self._schedule_restart(self._connection.end_lsn())
 
@@ -273,6 +279,8 @@ class Reader:
                         form = formats[message.oid]
                     except KeyError:
                         form = formats[message.oid] = self._format(self._relations[message.oid])
+                    if form and message.oid in self._probes:
+                        form = self._checked_format(message)
                     if omitted_until and form and commit[0] < omitted_until.get(message.oid, 0):
                         self.members.miss(form.name, "omitted")
                         form = None
@@ -305,6 +313,17 @@ class Reader:
                     described = None
             yield
 
+    def _checked_format(self, change: Change) -> TableFormat | OutboxFormat | None:
+        """The format of a change, without the new columns that it shows to be copies."""
+        oid, probe = change.oid, self._probes[change.oid]
+        if found := probe.copies(change):
+            self._copies.setdefault(oid, set()).update(found)
+            self._reconcile()
+            self._formats[oid] = self._format(self._relations[oid])
+        elif not probe.unchecked:
+            del self._probes[oid]
+        return self._formats[oid]
+
     def _before_copy(
         self, form: TableFormat | OutboxFormat
     ) -> Generator[None, None, OutboxFormat | None]:
@@ -320,7 +339,8 @@ class Reader:
 
     def _on_relation(self, relation: Relation) -> None:
         self._relations[relation.oid] = relation
-        self._formats.pop(relation.oid, None)
+        for each in (self._formats, self._probes, self._copies):
+            each.pop(relation.oid, None)
         table = self._publication.catalog.get(relation.oid)
         is_guarded = (
             table and not table.ancestors and self._publication.exclusions.has_columns(table.oid)
@@ -375,6 +395,9 @@ class Reader:
         definition = read_definition(connection, relation.oid)
         if (hidden := self._hidden(name, relation, definition)) is None:
             return None
+        hidden |= self._copies.get(relation.oid, set())
+        probe = Probe(settings, connection, self._publication, relation, definition, hidden)
+        self._probes[relation.oid] = probe
         key = hidden.intersection(definition.key_of(relation))
         if self._publication.exclusions.revealed(name, key):
             self.members.miss(name, "omitted")

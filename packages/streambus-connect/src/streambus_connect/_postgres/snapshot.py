@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import secrets
 import time
+from functools import partial
 from typing import TYPE_CHECKING
 
-from psycopg.sql import quote
+from msgspec.structs import replace
 from xxhash import xxh64_hexdigest
 
 from streambus_connect._plugin import Context, Snapshot
@@ -17,9 +18,10 @@ from streambus_connect._postgres.catalog import (
     read_filter,
     read_types,
 )
-from streambus_connect._postgres.connection import Connection, identifier
+from streambus_connect._postgres.connection import Connection, identifier, quote
 from streambus_connect._postgres.pgoutput import Change, Relation, copied_row
 from streambus_connect._postgres.position import Cursor, Position
+from streambus_connect._postgres.probes import Probe
 from streambus_connect._postgres.records import (
     Batch,
     OutboxFormat,
@@ -93,6 +95,7 @@ class Round:
         self._connection = Connection(settings, replication=True)
         self._exclusions, self._members = publication.exclusions, dict(position.tables)
         self._topic, self._can_replace = publication.topic, False
+        self._probe = partial(Probe, settings, catalog, publication)
         self.lsn = 0
         self.streamed: set[tuple[int, str | None]] = set()
 
@@ -166,7 +169,8 @@ class Round:
         ]
         types = read_types(connection, columns)
         relation = Relation(table.oid, table.schema, table.table, [*columns], key)
-        form = TableFormat(
+        format_without = partial(
+            TableFormat,
             self._settings,
             self._context,
             connection.database,
@@ -174,13 +178,32 @@ class Round:
             relation,
             definition,
             types,
-            hidden,
         )
+        form, probe = format_without(hidden), self._probe(relation, definition, hidden)
+
+        def add_checked(batch: Batch, change: Change, stamp: bytes) -> None:
+            nonlocal form
+            if probe.unchecked and (found := probe.copies(change)):
+                hidden.update(found)
+                form = format_without(hidden)
+                if self._exclusions.revealed(table.name, found.intersection(key)):
+                    self._abandon(table)
+            if not self._is_outdated(table):
+                form.add(batch, change, stamp)
+
         ordered = (columns[list(types).index(each)] for each in key)
         facts = [
             (x.name, x.type_oid, x.modifier, x.collation, types[x.name].labels) for x in ordered
         ]
-        return self._copy_rows(table, batch, types, key, ascii(facts), form.add)
+        add = add_checked if probe.unchecked else form.add
+        return self._copy_rows(table, batch, types, key, ascii(facts), add)
+
+    def _abandon(self, table: Table) -> None:
+        """End this round, and let the table's next copy start over."""
+        position = self._position
+        position.tables[table.name] = replace(position.tables[table.name])
+        assert position.cursor
+        position.cursor.order = ""
 
     def _copy_outbox(self, table: Table, batch: Batch) -> Iterator[bool]:
         columns, key = read_definition(self._connection, table.oid)

@@ -1,0 +1,170 @@
+"""Compares the first values of a new column with unpublished data, before they are published.
+
+No catalog shows that a statement has copied values. A column counts as a copy if one of its first
+distinctive values is also in an unpublished column, or if that column can no longer be searched.
+"""
+
+from __future__ import annotations
+
+import re
+from hashlib import sha256
+from typing import TYPE_CHECKING, NamedTuple
+
+from streambus_connect._postgres.catalog import read_definition
+from streambus_connect._postgres.columns import COMMON_TYPES
+from streambus_connect._postgres.connection import identifier
+from streambus_connect._postgres.exclusions import WHOLE
+from streambus_connect.errors import OutageError
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Iterator
+
+    from streambus_connect._postgres.catalog import Definition
+    from streambus_connect._postgres.connection import Connection
+    from streambus_connect._postgres.pgoutput import Change, Relation
+    from streambus_connect._postgres.publication import Publication
+    from streambus_connect._postgres.settings import PostgresSettings
+    from streambus_connect._postgres.tables import Table
+
+_VALUES_MAX = 3
+"""After so many distinct values without a match, a column is no copy."""
+_ROWS_MAX = 1_000_000
+"""How many rows one search reads, in all tables together."""
+_LENGTH_MIN, _TEXT_LENGTH_MIN = 5, 12
+"""The second applies to excluded tables and unlisted columns, which also hold ordinary words."""
+_TEXT_TYPES = (17, 25, 1042, 1043)
+_is_short_number = re.compile(r"-?\d{0,8}(\.\d*)?").fullmatch
+_IS_READABLE = """
+    SELECT has_schema_privilege(relnamespace, 'USAGE') AND NOT row_security_active(oid)
+    FROM pg_class WHERE oid = {}
+"""
+# The statement has only hashes, because the server may log it.
+_SEARCH = """
+    SET LOCAL lock_timeout = '5s'; SET LOCAL statement_timeout = '20s';
+    SELECT string_agg(DISTINCT hash, ' ')
+    FROM (SELECT concat({column}) AS value FROM {table} LIMIT {rows}) t,
+        encode(sha256(convert_to(value, 'UTF8')), 'hex') hash
+    WHERE hash = ANY ('{{{hashes}}}')
+"""
+
+
+class _Original(NamedTuple):
+    """An unpublished column. ``origin`` is its exclusion, or empty if it is only unlisted."""
+
+    table: Table
+    number: int
+    origin: str
+    length_min: int
+
+
+class Probe:
+    """Checks the rows of one version of a table.
+
+    Attributes:
+        unchecked: The name and the values so far of each column to check, by its index in a row.
+    """
+
+    def __init__(
+        self,
+        settings: PostgresSettings,
+        connection: Connection,
+        publication: Publication,
+        relation: Relation,
+        definition: Definition,
+        hidden: Collection[str],
+    ) -> None:
+        self._settings, self._connection, self._publication = settings, connection, publication
+        self._exclusions, self._oid = publication.exclusions, relation.oid
+        self._numbers = {each.name: each.number for each in definition.columns}
+        self._hidden: list[int] = []
+        self._lsn = 0
+        self.unchecked: dict[int, tuple[str, set[str]]] = {}
+        if not (self._exclusions.hide_anything and settings.withhold_new_columns):
+            return
+        history, key = self._exclusions.history, definition.key_of(relation)
+        for index, each in enumerate(relation.columns):
+            number = self._numbers.get(each.name, 0)  # 0 if it was renamed or dropped since
+            if each.name in hidden:
+                self._hidden += [index] * (each.name not in key)
+            elif (not number or history.is_unchecked(relation.oid, number)) and not (
+                each.type_oid in COMMON_TYPES
+                or history.is_confirmed(number, f"{relation.schema}.{relation.table}.{each.name}")
+            ):
+                self.unchecked[index] = each.name, set()
+        self._lsn = connection.insert_lsn() if self.unchecked else 0
+
+    def copies(self, change: Change) -> set[str]:
+        """Exclude the columns that a change shows to be copies, and return their names."""
+        found = set()
+        # In an older change, the name may belong to a column that was dropped since.
+        is_current = change.op == b"r" or change.lsn >= self._lsn
+        for row in filter(None, (change.old, change.new)):
+            values = {
+                index: text
+                for index, (_, seen) in self.unchecked.items()
+                if len(text := row[index] or "") >= _LENGTH_MIN
+                and (is_current or len(seen) < _VALUES_MAX)
+                and not (text in seen or _is_short_number(text))
+            }
+            if not values:
+                continue
+            origins = self._search(set(values.values()))
+            for index, text in values.items():
+                name, seen = self.unchecked[index]
+                seen.add(text)
+                if any(row[each] == text for each in self._hidden if each < index):
+                    origins.setdefault(text, "")
+                if text in origins:
+                    found.add(name)
+                if text in origins or (is_current and len(seen) >= _VALUES_MAX):
+                    del self.unchecked[index]
+                    if number := self._numbers.get(name):
+                        self._exclusions.on_checked(self._oid, number, origins.get(text))
+        return found
+
+    def _originals(self) -> Iterator[_Original]:
+        """An excluded table may itself be a copy, such as a history, so fewer of those count."""
+        exclusions, history = self._exclusions, self._exclusions.history
+        published = dict(exclusions.lineage.published)
+        for table in self._publication.outermost:
+            marks, entry = exclusions.marks(table.oid), history.of(table.oid)
+            is_secret = marks.get(WHOLE) in self._settings.exclude_tables and not (
+                entry.is_new or table.oid in published or table.name in self._publication.tables
+            )
+            for each in (x for x in table.layout.fields if x.type_oid not in COMMON_TYPES):
+                is_hidden = each.number in entry.unpublished and each.name not in table.layout.key
+                if is_hidden and each.number in marks:
+                    yield _Original(table, each.number, marks[each.number], _LENGTH_MIN)
+                elif each.type_oid in _TEXT_TYPES and (
+                    is_hidden or (is_secret and history.of(self._oid).is_new)
+                ):
+                    yield _Original(table, each.number, "", _TEXT_LENGTH_MIN)
+
+    def _search(self, values: set[str]) -> dict[str, str]:
+        """The origin of each value that may be an unpublished one."""
+        if (origin := self._exclusions.lost_origin()) is not None:
+            return dict.fromkeys(values, origin)
+        found: dict[str, str] = {}
+        originals = list(self._originals())
+        for each in originals:
+            if wanted := {x for x in values - found.keys() if len(x) >= each.length_min}:
+                matches = self._matches(each, wanted, _ROWS_MAX // len(originals))
+                found |= dict.fromkeys(matches, each.origin)
+        return found
+
+    def _matches(self, original: _Original, values: set[str], rows: int) -> set[str]:
+        connection, table = self._connection, original.table
+        columns = read_definition(connection, table.oid).columns
+        if not (column := next((x for x in columns if x.number == original.number), None)):
+            return values if original.origin else set()
+        if not column.is_readable or connection.execute(_IS_READABLE.format(table.oid)) == ["f"]:
+            return set()
+        hashes = {sha256(x.encode(errors="surrogateescape")).hexdigest(): x for x in values}
+        query = _SEARCH.format(
+            column=identifier(column.name), table=table.sql, rows=rows, hashes=",".join(hashes)
+        )
+        try:
+            return {hashes[each] for each in connection.execute(query)[0].split()}
+        except OutageError:
+            connection.execute("SELECT")  # a lost connection ends the attempt instead
+            return values
