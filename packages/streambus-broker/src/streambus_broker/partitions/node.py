@@ -59,6 +59,7 @@ from streambus_broker.partitions.session_clock import SessionClock
 from streambus_broker.partitions.stamps import DirectoryStamps
 from streambus_broker.partitions.storage import StorageState
 from streambus_broker.partitions.throttle import ReplicaThrottles
+from streambus_broker.partitions.write_headroom import WriteHeadroom
 from streambus_protocol import COORDINATION_TOPIC, ErrorCode
 from streambus_storage import RealFileSystem, StorageError, WriteBatch
 
@@ -149,6 +150,7 @@ class Node:
         closing: True from the beginning of the shutdown.
         leads_until_s: When this broker's lease ends, on the clock of `steady_s`.
         lease_lapses: How often the lease was renewed only after it had expired.
+        headroom: Delays bulk producers before storage stalls all writes.
         steady_s: The monotonic clock.
         session_clock: Times the sessions, locks and transactions of clients.
         time: The time of day for stamps, expiry and due times.
@@ -222,6 +224,9 @@ class Node:
         self.schema_check = SchemaCheck(state, self.steady_s)
         self.durability = DurabilityQueue(store.tree, self.loop, server.flush_dirty)
         self._pending_sync: _PendingSync | None = None
+        self.headroom = WriteHeadroom(
+            self.loop, server.scheduler, lambda: self.store.tree.is_near_stall and not self.closing
+        )
         server.after_read = self.durability.poll
         self.stamps = DirectoryStamps(self)
         self.repaired = RepairedLogs(store.tree)

@@ -162,6 +162,11 @@ class ProduceApi:
             self._tasks.add(task)
             task.add_done_callback(self._tasks.discard)
             return None
+        if self._node.store.tree.is_near_stall and self._waits_for_headroom(pending):
+            call.body = b""
+            pending.deferred = DeferredResponse(call)
+            call.connection.hold_requests()
+            return None
         if request.acks == ACKS_ALL and self._joins_group(call):
             pending.deferred = DeferredResponse(call)
             call.connection.hold_requests()
@@ -198,7 +203,7 @@ class ProduceApi:
             batch = read_trailing_batch(body, fast_path.size)
             replica = fast_path.replica
             log = replica.stored.log
-            if batch is None or not log.allows_fast_paths:
+            if batch is None or not log.allows_fast_paths or node.store.tree.is_near_stall:
                 return serve(connection, version, correlation_id, body)
             leading = replica.leading
             if node.backpressure.congested and node.backpressure.must_wait(leading):
@@ -333,6 +338,18 @@ class ProduceApi:
             results.append((0, None, offset, time_ms, log.stored_start_offset))
         return True
 
+    def _waits_for_headroom(self, pending: _PendingProduce) -> bool:
+        """Queue a bulk producer's request if storage is near a stall; return whether it waits."""
+        headroom, flow = self._node.headroom, pending.call.connection.flow
+        if headroom.admits(flow, sum(len(each.batch) for each in pending.request.partitions)):
+            return False
+        headroom.wait(flow, partial(self._resume_after_flush, pending))
+        return True
+
+    def _resume_after_flush(self, pending: _PendingProduce) -> None:
+        if not self._waits_for_headroom(pending):
+            self._resume(pending)
+
     def _waits_for_storage(self, pending: _PendingProduce) -> bool:
         """Record a write stall; return whether the request still has time to wait."""
         now_s = self._node.loop.time()
@@ -369,12 +386,12 @@ class ProduceApi:
         return (code, detail, -1, -1, -1)
 
     def _resume_later(self, pending: _PendingProduce) -> None:
-        """Resume in the next loop iteration, or after a delay for the followers or a write stall.
+        """Resume in the next turn, or after a delay for the followers or a write stall.
 
         The delay slows down a producer that is faster than the disk, without returning an error.
         The producer's later requests are held until this request is appended.
         """
-        loop = self._node.loop
+        defer = partial(self._node.server.scheduler.defer, pending.call.connection.flow)
         if (leading := pending.congested) is not None:
             pending.congested = None
             batch = pending.request.partitions[len(pending.results)].batch
@@ -383,9 +400,9 @@ class ProduceApi:
             self._node.backpressure.wait(leading, size_bytes, resume)
         elif pending.stalled:
             pending.stalled = False
-            loop.call_later(_STALL_RETRY_S, self._resume, pending)
+            self._node.loop.call_later(_STALL_RETRY_S, defer, partial(self._resume, pending))
         else:
-            loop.call_soon(self._resume, pending)
+            defer(partial(self._resume, pending))
 
     def _resume(self, pending: _PendingProduce, *, has_waited: bool = False) -> None:
         connection = pending.call.connection

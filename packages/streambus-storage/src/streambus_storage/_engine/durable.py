@@ -28,6 +28,21 @@ class DurabilityMixin:
         """Everything up to this sequence number survives power loss."""
         return self._store.commit.durable
 
+    @property
+    def is_near_stall(self) -> bool:
+        """Whether writes will stop if the memtable fills up before the current flush ends.
+
+        A caller can delay its bulk writes meanwhile, and so keep room for urgent ones. The result
+        is False after a background error, because waiting would not help.
+        """
+        store, state = self._store, self._store.state
+        return (
+            state is not None
+            and len(state.frozen) >= store.options.memtables_max
+            and store.background_error is None
+            and store.failure is None
+        )
+
     def sync(self) -> None:
         """Make everything written so far durable.
 
