@@ -349,6 +349,19 @@ TABLE = (
           "{{instance}}"),),
     ),
     Panel(
+        BROKERS, "Saturation", "percentunit",
+        (("rate(streambus_saturated_seconds_total[1m])", "{{instance}} {{resource}}"),),
+        (
+            AlertRule(
+                "StreambusBrokerSaturated",
+                "sum without (resource) (rate(streambus_saturated_seconds_total[5m])) > 0.5",
+                "15m", False,
+                "Requests queue at {{ $labels.instance }} most of the time.",
+                "streambus top names the heaviest clients. Give them quotas, or add capacity.",
+            ),
+        ),
+    ),
+    Panel(
         BROKERS, "Event loop lag", "s",
         (("streambus_loop_lag_max_seconds", "{{instance}}"),),
         (

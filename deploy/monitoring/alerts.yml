@@ -198,6 +198,13 @@ groups:
         annotations:
           summary: "The storage of {{ $labels.instance }} refuses writes."
           description: "streambus cluster health says why."
+      - alert: StreambusBrokerSaturated
+        expr: "sum without (resource) (rate(streambus_saturated_seconds_total[5m])) > 0.5"
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "Requests queue at {{ $labels.instance }} most of the time."
+          description: "streambus top names the heaviest clients. Give them quotas, or add capacity."
       - alert: StreambusBrokerOverloaded
         expr: "streambus_loop_lag_max_seconds > 0.5"
         for: 10m

@@ -234,6 +234,23 @@ class ComponentStatus:
 
 
 @dataclass(frozen=True, slots=True)
+class ClientLoad:
+    """The load of one client on a broker. Names that the caller may not see are empty.
+
+    Attributes:
+        user: the authenticated user.
+        client_id: the name that the client reports, or ``(HTTP)``.
+        address: the IP address that it connects from.
+        time_share: the share of the last few seconds that its requests took, from 0 to 1.
+    """
+
+    user: str
+    client_id: str
+    address: str
+    time_share: float
+
+
+@dataclass(frozen=True, slots=True)
 class BrokerHealth:
     """The health that one broker reports.
 
@@ -247,6 +264,9 @@ class BrokerHealth:
             kept failing, and is skipped briefly) or ``half_open`` (one request is tried).
         release: the version that it runs; empty if not reported.
         commit: the commit of its build, with ``-modified`` after local changes; empty if unknown.
+        saturation: the share of the last few seconds during which requests queued, from 0 to 1;
+            None if not reported. Only ``cluster_health`` reports it.
+        heaviest_clients: up to ten clients, the heaviest first; reported with ``saturation``.
     """
 
     node_id: int
@@ -257,6 +277,8 @@ class BrokerHealth:
     circuit: CircuitState = "closed"
     release: str = ""
     commit: str = ""
+    saturation: float | None = None
+    heaviest_clients: tuple[ClientLoad, ...] = ()
 
 
 CircuitState: TypeAlias = Literal["closed", "open", "half_open"]

@@ -24,6 +24,7 @@ from streambus_broker.errors import RefusedError
 from streambus_broker.http.refusals import REPLACED_STATUS, TEMPORARY_STATUSES, error_response
 from streambus_broker.network.descriptors import descriptors_for_connections
 from streambus_broker.schemas.rest import ROOTS
+from streambus_broker.security.principal import user_of
 from streambus_protocol import ErrorCode
 
 if TYPE_CHECKING:
@@ -135,6 +136,10 @@ class PortLimits:
             return
         scheduler, flow = self._node.server.scheduler, scope["state"]["flow"]
 
+        def count_time() -> None:
+            user, address = user_of(scope["state"].get("caller")), (scope["client"] or [""])[0]
+            self._node.server.client_times.add(user, "(HTTP)", address, flow.take_used_s())
+
         async def receive_in_turn() -> Message:
             message = await receive()
             if message.get("body"):
@@ -144,10 +149,12 @@ class PortLimits:
         async def send_in_turn(message: Message) -> None:
             await send(message)
             if message.get("more_body"):
+                count_time()
                 await scheduler.wait_for_turn(flow)
 
         await scheduler.wait_for_turn(flow)
         await scheduler.charged(flow, self._serve(app, scope, receive_in_turn, send_in_turn))
+        count_time()
 
     async def _serve(self, app: ASGIApp, scope: Scope, receive: Receive, send: Send) -> None:
         root = scope["path"].removeprefix("/").partition("/")[0]

@@ -444,7 +444,8 @@ class KafkaConnection(Connection):
         """
         is_admitted = self.ready or not self.server.requires_login(self)
         head = frame[:4] if is_admitted and not self.uses_raw_sasl else b""
-        if self._pipeline.meters is not None and head:  # each request names its client id
+        # Each request names its client id. Without quotas, only reports on load use it.
+        if head and (self._pipeline.meters is not None or not self.client_id):
             length = max(0, int.from_bytes(frame[8:10], signed=True))
             self.client_id = str(frame[10 : 10 + length], errors="replace")
         if head in _PRODUCE_HEADS:

@@ -9,6 +9,8 @@ Rules:
 - A flow earns credit slowly while it is idle, and `TURN_S` for each pass through the heavy queue.
 - Each class has its own time in a loop iteration, so neither starves the other. Light flows go
   first. Timers, tasks and socket reads run between two such rounds.
+- Among light flows, those with short turns go first. This covers the start of a burst, while the
+  busy flows still have credit.
 - A flow runs at once if its class has time left and no queue. So nothing waits below saturation.
 - Exempt flows, which belong to other brokers, never queue.
 
@@ -18,9 +20,12 @@ Time comes from an injected clock. Work takes no virtual time, so a simulation s
 from __future__ import annotations
 
 import types
-from collections import deque
 from functools import partial
+from heapq import heappop, heappush
+from itertools import count
 from typing import TYPE_CHECKING, Any, TypeVar
+
+from streambus_broker.network.load import WaitClock
 
 if TYPE_CHECKING:
     import asyncio
@@ -31,13 +36,17 @@ _ResultT = TypeVar("_ResultT")
 TURN_S = 0.002
 LIGHT_ROUND_S = 0.005
 """The time of all light flows in a loop iteration; more after a long step of a heavy flow."""
-HEAVY_ROUND_S = 0.002
-"""The time of all heavy flows in a loop iteration."""
+HEAVY_ROUND_S = 0.004
+"""The time of all heavy flows in a loop iteration. Less would cost throughput, by more syncs."""
 _EXEMPT_TURN_S = 0.010
-_CREDIT_S_MAX = 2 * TURN_S
+_CREDIT_S_MAX = 4 * TURN_S
 _DEBT_S_MAX = 0.020
-_IDLE_SHARE = 0.05
+_IDLE_SHARE = 0.08
 """The credit for a second of idleness. A flow that uses a smaller share of the time stays light."""
+_CROWD, _CROWD_MAX = 4, 8
+"""`_CROWD` queued light flows halve `_IDLE_SHARE`, so that the busiest of them become heavy."""
+_OVERTAKING_FACTOR = 250
+"""A queued light flow can be overtaken for this multiple of its usual turn: 0.5 s at most."""
 _TASK_S_MIN = 0.0005
 """The least time that a round reserves for a task that it wakes."""
 
@@ -47,19 +56,21 @@ class Flow:
 
     Attributes:
         credit_s: The time that it may still use as a light flow; negative for a debt.
-        used_s: All the time that it has used.
+        used_s: The time that it has used since the last `take_used_s`.
         task_s: The time that its tasks have used since its last turn. The next turn probably starts
             similar tasks, so that turn's round reserves this time.
+        turn_s: The moving average of the length of its turns.
         idle_since_s: When it last ran.
         is_exempt: Whether it runs without queueing.
         waiting: The callbacks that wait for a turn, oldest first.
     """
 
-    __slots__ = ("credit_s", "idle_since_s", "is_exempt", "task_s", "used_s", "waiting")
+    __slots__ = ("credit_s", "idle_since_s", "is_exempt", "task_s", "turn_s", "used_s", "waiting")
 
     def __init__(self, credit_s: float = _CREDIT_S_MAX) -> None:
         self.credit_s = credit_s
         self.used_s = self.task_s = self.idle_since_s = 0.0
+        self.turn_s = TURN_S
         self.is_exempt = False
         self.waiting: list[Callable[[], None]] = []
 
@@ -67,6 +78,11 @@ class Flow:
     def is_light(self) -> bool:
         """Whether it is served before the flows that have used up their credit."""
         return self.credit_s > 0
+
+    def take_used_s(self) -> float:
+        """Return the time that it has used, and count from zero again."""
+        used_s, self.used_s = self.used_s, 0.0
+        return used_s
 
     def pay(self, took_s: float, now_s: float, *, as_light: bool) -> None:
         """Pay for some work. One pause of the process must not make a light flow heavy."""
@@ -84,7 +100,7 @@ class _Class:
     def __init__(self, limit_s: float) -> None:
         self.limit_s = limit_s
         self.spent_s = 0.0
-        self.queue: deque[Flow] = deque()
+        self.queue: list[tuple[float, int, Flow]] = []  # a heap, by due time and arrival
 
 
 class FairScheduler:
@@ -96,6 +112,7 @@ class FairScheduler:
 
     Attributes:
         after_turn: Called after each turn that had to wait.
+        saturation: Runs while any flow waits for a turn, on the clock of ``steady_s``.
     """
 
     def __init__(self, loop: asyncio.AbstractEventLoop, steady_s: Callable[[], float]) -> None:
@@ -106,20 +123,14 @@ class FairScheduler:
         self._exempt = _Class(0.0)
         self._turns: list[tuple[Flow, _Class, float]] = []  # nested, each with its deadline
         self._paid_until_s = 0.0
+        self._arrivals = count()
         self._is_scheduled = False
-        self._saturated_s = 0.0
-        self._queued_since_s: float | None = None
+        self.saturation = WaitClock()
 
     @property
     def waiting_count(self) -> int:
         """The number of flows that wait for a turn."""
         return len(self._light.queue) + len(self._heavy.queue)
-
-    @property
-    def saturated_s(self) -> float:
-        """The total time during which any flow has waited for a turn."""
-        since_s = self._queued_since_s
-        return self._saturated_s + (0.0 if since_s is None else self.steady_s() - since_s)
 
     def begin(self, flow: Flow) -> float | None:
         """Begin a turn, and return its deadline; `end` has to follow. None means: use `defer`.
@@ -138,7 +149,10 @@ class FairScheduler:
         elif flow.waiting:
             return None
         else:
-            credit_s = flow.credit_s + (now_s - flow.idle_since_s) * _IDLE_SHARE
+            share = _IDLE_SHARE
+            if crowd := self._light.queue:
+                share /= 1 + min(len(crowd), _CROWD_MAX) / _CROWD
+            credit_s = flow.credit_s + (now_s - flow.idle_since_s) * share
             flow.credit_s = credit_s if credit_s < _CREDIT_S_MAX else _CREDIT_S_MAX
             flow.idle_since_s = now_s
             chosen, deadline_s = self._light if credit_s > 0 else self._heavy, now_s + TURN_S
@@ -150,8 +164,10 @@ class FairScheduler:
 
     def end(self) -> None:
         """End the innermost turn."""
-        self._pay(self.steady_s())
-        self._turns.pop()
+        self._pay(now_s := self.steady_s())
+        flow, _, deadline_s = self._turns.pop()
+        took_s = TURN_S - (deadline_s - now_s) if now_s < deadline_s else TURN_S
+        flow.turn_s += (took_s - flow.turn_s) / 4
 
     def defer(self, flow: Flow, work: Callable[[], None]) -> None:
         """Call ``work`` in a later turn of a flow, after the flow's earlier callbacks."""
@@ -207,9 +223,13 @@ class FairScheduler:
             self._schedule()
 
     def _enqueue(self, flow: Flow) -> None:
-        (self._light if flow.is_light else self._heavy).queue.append(flow)
-        if self._queued_since_s is None:
-            self._queued_since_s = self.steady_s()
+        now_s = self.steady_s()
+        if flow.is_light:
+            due_s = now_s + _OVERTAKING_FACTOR * min(flow.turn_s + flow.task_s, TURN_S)
+            heappush(self._light.queue, (due_s, next(self._arrivals), flow))
+        else:
+            heappush(self._heavy.queue, (0.0, next(self._arrivals), flow))
+        self.saturation.update(now_s, is_waiting=True)
         self._schedule()
 
     def _schedule(self) -> None:
@@ -218,29 +238,29 @@ class FairScheduler:
             self._loop.call_soon(self._run_round)
 
     def _run_round(self) -> None:
-        """Renew the time of both classes, and give turns to the flows that have waited longest."""
+        """Renew the time of both classes, and give turns to the flows that wait."""
         light, heavy = self._light, self._heavy
         light.limit_s = min(max(LIGHT_ROUND_S, 2 * heavy.spent_s), _DEBT_S_MAX)
         light.spent_s = heavy.spent_s = 0.0
         try:
-            for chosen, count in (light, len(light.queue)), (heavy, len(heavy.queue)):
-                for _ in range(count):
+            for chosen, length in (light, len(light.queue)), (heavy, len(heavy.queue)):
+                for _ in range(length):
                     if chosen.spent_s >= chosen.limit_s:
                         break
                     self._serve_first(chosen)
         finally:  # a failing callback must not stop the other flows
             self._is_scheduled = False
             if not self.waiting_count:
-                self._saturated_s, self._queued_since_s = self.saturated_s, None
+                self.saturation.update(self.steady_s(), is_waiting=False)
             if self.waiting_count or light.spent_s or heavy.spent_s:
                 self._schedule()
 
     def _serve_first(self, chosen: _Class) -> None:
-        flow = chosen.queue.popleft()
+        flow = heappop(chosen.queue)[2]
         if chosen is self._heavy:
             flow.credit_s += TURN_S
             if not flow.is_light:
-                chosen.queue.append(flow)
+                self._enqueue(flow)
                 return
         self._paid_until_s = self.steady_s()
         self._turns.append((flow, chosen, self._paid_until_s + TURN_S))

@@ -18,9 +18,10 @@ from streambus_broker.network.connection import Connection, Route
 from streambus_broker.network.descriptors import descriptors_for_connections
 from streambus_broker.network.handshakes import HandshakeLimiter
 from streambus_broker.network.listener import bind
+from streambus_broker.network.load import ClientName, ClientTimes
 from streambus_broker.network.memory import MemoryBudget
 from streambus_broker.network.scheduler import FairScheduler
-from streambus_broker.security.principal import BROKER, principal_of
+from streambus_broker.security.principal import BROKER, principal_of, user_of
 from streambus_protocol import FRAME_BYTES_MAX
 
 if TYPE_CHECKING:
@@ -41,6 +42,7 @@ _FLUSH_BYTES = 256 * 1024
 _BACKLOG_MAX = 1024
 _REFUSALS_QUIET_TICKS = 60
 _EXEMPT_FRAMES_MAX = 16
+_REPORTED_S_MIN = 0.001  # less is left for a later sample, so that idle connections cost little
 
 
 class Port(Protocol):
@@ -68,6 +70,7 @@ class DataServer:
         busy_poll: Keeps the loop awake for a moment after a request.
         coalescing: Serves heartbeats in batches while there are many.
         scheduler: Shares the event loop between the clients of all ports.
+        client_times: The time of closed connections and HTTP requests: see `take_client_times`.
         is_caught_up: Whether the broker has loaded the current metadata since its start.
         after_read: Called when the requests of one read are served.
         adopt_kafka_client: Called with a connection whose first frame is a Kafka request.
@@ -123,6 +126,7 @@ class DataServer:
         )
         self.scheduler = FairScheduler(self.loop, self.loop.time)
         self.scheduler.after_turn = self._after_turn
+        self.client_times = ClientTimes()
         self.handshakes = HandshakeLimiter(self.scheduler)
         self.busy_poll = BusyPoll(self.loop.call_soon, perf_counter_ns, 0)
         self.coalescing = RequestCoalescer(self.loop)
@@ -231,6 +235,18 @@ class DataServer:
     def pending(self) -> int:
         """The number of deferred responses, over all connections."""
         return sum(connection.pending for connection in self.connections)
+
+    def take_client_times(self) -> dict[ClientName, float]:
+        """Return the event loop time that each client has used since the last call."""
+        for connection in self.connections:
+            if connection.flow.used_s >= _REPORTED_S_MIN:
+                self._count_time(connection)
+        return self.client_times.take()
+
+    def _count_time(self, connection: Connection) -> None:
+        if not connection.is_peer:
+            name = user_of(connection.principal), connection.client_id, connection.address
+            self.client_times.add(*name, connection.flow.take_used_s())
 
     # --- callbacks from connections ------------------------------------------------------------
 
@@ -419,6 +435,7 @@ class DataServer:
         """
         if connection.address:
             del self.connections[connection]
+            self._count_time(connection)
             if connection in self._task_counts and not connection.is_peer:
                 self._closed_with_tasks.add(connection)
             else:

@@ -12,6 +12,7 @@ from collections import Counter
 from typing import TYPE_CHECKING
 
 from streambus_broker.network.calls import TIME_SLICE_S
+from streambus_broker.network.load import WaitClock
 from streambus_broker.partitions.replication_window import CatchUpCredit, ReplicationWindow
 from streambus_protocol import NamedTuple
 
@@ -45,6 +46,7 @@ class Backpressure:
     Attributes:
         congested: The followers that may be too far behind. While it is empty, no request waits.
         delayed: How often a request has waited.
+        saturation: Runs while any request waits.
     """
 
     def __init__(
@@ -55,6 +57,7 @@ class Backpressure:
     ) -> None:
         self.congested: set[int] = set()
         self.delayed = 0
+        self.saturation = WaitClock()
         self._loop = loop
         self._steady_s = steady_s
         self._is_closing = is_closing
@@ -117,6 +120,7 @@ class Backpressure:
         finish_bytes = self._served_bytes + size_bytes
         waiter = _Waiter(finish_bytes, self.delayed, size_bytes, leading, followers, resume)
         insort(self._waiters, waiter)
+        self.saturation.update(self._loop.time(), is_waiting=True)
         if not self.is_blocked(leading):
             self._serve_soon()
 
@@ -151,6 +155,7 @@ class Backpressure:
                     break
         finally:
             self._refresh()
+            self.saturation.update(self._loop.time(), is_waiting=bool(self._waiters))
             if (self.congested or self._waiters) and self._timer is None:
                 self._timer = self._loop.call_later(_CHECK_S, self._serve_waiters)
 

@@ -59,7 +59,7 @@ from streambus_broker.partitions.session_clock import SessionClock
 from streambus_broker.partitions.stamps import DirectoryStamps
 from streambus_broker.partitions.storage import StorageState
 from streambus_broker.partitions.throttle import ReplicaThrottles
-from streambus_broker.partitions.write_headroom import WriteHeadroom
+from streambus_broker.partitions.write_admission import WriteAdmission
 from streambus_protocol import COORDINATION_TOPIC, ErrorCode
 from streambus_storage import RealFileSystem, StorageError, WriteBatch
 
@@ -150,7 +150,7 @@ class Node:
         closing: True from the beginning of the shutdown.
         leads_until_s: When this broker's lease ends, on the clock of `steady_s`.
         lease_lapses: How often the lease was renewed only after it had expired.
-        headroom: Delays bulk producers before storage stalls all writes.
+        write_admission: Delays bulk producers while the disk is behind.
         steady_s: The monotonic clock.
         session_clock: Times the sessions, locks and transactions of clients.
         time: The time of day for stamps, expiry and due times.
@@ -224,8 +224,8 @@ class Node:
         self.schema_check = SchemaCheck(state, self.steady_s)
         self.durability = DurabilityQueue(store.tree, self.loop, server.flush_dirty)
         self._pending_sync: _PendingSync | None = None
-        self.headroom = WriteHeadroom(
-            self.loop, server.scheduler, lambda: self.store.tree.is_near_stall and not self.closing
+        self.write_admission = WriteAdmission(
+            self.loop, server.scheduler, lambda: self.store.tree.is_near_stall, self._when_synced
         )
         server.after_read = self.durability.poll
         self.stamps = DirectoryStamps(self)
@@ -725,6 +725,12 @@ class Node:
         return count
 
     # --- syncing ---------------------------------------------------------------------------------
+
+    def _when_synced(self, callback: Callable[[Exception | None], None]) -> bool:
+        tree = self.store.tree
+        if is_unsynced := tree.durable_sequence < tree.last_sequence:
+            self.durability.when_durable(tree.last_sequence, callback)
+        return is_unsynced
 
     def schedule_sync(self, replica: Replica) -> None:
         """Advance the leader's own durable offset once its writes so far are synced.

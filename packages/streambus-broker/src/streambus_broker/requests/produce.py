@@ -162,7 +162,9 @@ class ProduceApi:
             self._tasks.add(task)
             task.add_done_callback(self._tasks.discard)
             return None
-        if self._node.store.tree.is_near_stall and self._waits_for_headroom(pending):
+        admission, flow = self._node.write_admission, call.connection.flow
+        if not admission.admits(flow, call.size_bytes, needs_sync=request.acks == ACKS_ALL):
+            admission.wait(flow, call.size_bytes, partial(self._resume, pending))
             call.body = b""
             pending.deferred = DeferredResponse(call)
             call.connection.hold_requests()
@@ -203,10 +205,13 @@ class ProduceApi:
             batch = read_trailing_batch(body, fast_path.size)
             replica = fast_path.replica
             log = replica.stored.log
-            if batch is None or not log.allows_fast_paths or node.store.tree.is_near_stall:
+            if batch is None or not log.allows_fast_paths:
                 return serve(connection, version, correlation_id, body)
             leading = replica.leading
             if node.backpressure.congested and node.backpressure.must_wait(leading):
+                return serve(connection, version, correlation_id, body)
+            needs_sync = fast_path.acks == ACKS_ALL
+            if not node.write_admission.admits(connection.flow, len(body), needs_sync=needs_sync):
                 return serve(connection, version, correlation_id, body)
             try:
                 offset, end, _, count, size_bytes = append(node, replica, batch, fast_path.acks)
@@ -337,18 +342,6 @@ class ProduceApi:
             pending.appended.append((len(results), replica, leading, end))
             results.append((0, None, offset, time_ms, log.stored_start_offset))
         return True
-
-    def _waits_for_headroom(self, pending: _PendingProduce) -> bool:
-        """Queue a bulk producer's request if storage is near a stall; return whether it waits."""
-        headroom, flow = self._node.headroom, pending.call.connection.flow
-        if headroom.admits(flow, sum(len(each.batch) for each in pending.request.partitions)):
-            return False
-        headroom.wait(flow, partial(self._resume_after_flush, pending))
-        return True
-
-    def _resume_after_flush(self, pending: _PendingProduce) -> None:
-        if not self._waits_for_headroom(pending):
-            self._resume(pending)
 
     def _waits_for_storage(self, pending: _PendingProduce) -> bool:
         """Record a write stall; return whether the request still has time to wait."""

@@ -15,6 +15,7 @@ from streambus_broker.controller.topic_defaults import SETTING_NAMES
 from streambus_broker.network.calls import Call, TimeSlice
 from streambus_broker.quorum.describe import describe_cluster
 from streambus_broker.status.queues import QueueMonitor
+from streambus_broker.status.saturation import SaturationMonitor, saturated_seconds
 from streambus_broker.status.tiering import tier_conditions
 from streambus_protocol import (
     BrokerCondition,
@@ -75,11 +76,14 @@ class StatusReporter:
         self._tiering = tiering
         self._backup_history = backup_history
         self._queue_monitor = QueueMonitor()
+        self._saturation = SaturationMonitor(node.loop.time())
 
     def check(self) -> Coroutine[Any, Any, None] | None:
         """Sample the conditions that count only if they last; a periodic job."""
         node = self._node
         self.stalls.check()
+        used_s = node.server.take_client_times()
+        self._saturation.add(node.loop.time(), saturated_seconds(node), used_s)
         steps = self._queue_monitor.check(self._queues(), node.loop.time(), node.time.now_ms())
         return TimeSlice(node.server, node.steady_s).start(steps)
 
@@ -118,6 +122,7 @@ class StatusReporter:
                 ),
             ),
             layout,
+            self._saturation.load(),
         )
 
     def _layout(self, listener: str) -> Steps[ClusterLayout]:
@@ -148,6 +153,8 @@ class StatusReporter:
             yield "slow_disk", f"a sync of records took {sync_s:.1f} s"
         elif self._quorum.slow_sync:
             yield "slow_disk", self._quorum.slow_sync
+        if bottleneck := self._saturation.problem():
+            yield "broker_saturated", bottleneck
         if credentials is not None and (expiry := credentials.problem(node.clock_ms())):
             yield "certificate_expiring", expiry
         if left := self._backup_history():
@@ -206,9 +213,10 @@ def redact_text(text: str, may_describe: Callable[[str, str], bool]) -> str:
 def redact(
     status: BrokerStatusResponse, may_describe: Callable[[str, str], bool]
 ) -> BrokerStatusResponse:
-    """Blank the names of topics and groups for which the caller lacks the Describe permission.
+    """Blank the names of topics, groups and users that the caller may not describe.
 
-    ``may_describe`` takes a kind of resource and a name. Partitions and conditions remain.
+    ``may_describe`` takes a kind of resource and a name. Partitions and conditions remain. The ids
+    and addresses of clients are shown to callers who can read them in every group's description.
     """
     is_shown, hidden = cache(may_describe), PartitionName("", -1)
 
@@ -232,4 +240,9 @@ def redact(
         return redact_text(condition.detail, is_shown)
 
     conditions = tuple(e._replace(detail=detail_of(e)) for e in redacted(status.conditions))
-    return status._replace(conditions=conditions, layout=layout)
+    if (load := status.load) is not None:
+        clients = [e if is_shown("user", e.user) else e._replace(user="") for e in load.clients]
+        if not is_shown("group", "*"):
+            clients = [each._replace(client_id="", address="") for each in clients]
+        load = load._replace(clients=tuple(clients))
+    return status._replace(conditions=conditions, layout=layout, load=load)

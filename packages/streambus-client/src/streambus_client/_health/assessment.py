@@ -29,7 +29,7 @@ from streambus_client._health.codes import (
 )
 from streambus_client._health.domains import DomainCheck
 from streambus_client._health.report import ClusterHealth
-from streambus_client._types import BrokerHealth, ComponentStatus, TopicPartition
+from streambus_client._types import BrokerHealth, ClientLoad, ComponentStatus, TopicPartition
 from streambus_protocol import (
     COORDINATION_TOPIC,
     BrokerCondition,
@@ -337,12 +337,16 @@ def _failures(
 
 
 def _components(facts: ClusterFacts, statuses: _Statuses) -> Iterator[BrokerHealth]:
-    for node, (health, *_) in statuses.items():
+    for node, status in statuses.items():
+        health, load = status.health, status.load
         parts = tuple(ComponentStatus(e.name, e.status, e.reason or "") for e in health.components)
-        release, commit = health.release, health.commit
+        clients = () if load is None else load.clients
         yield BrokerHealth(
-            node, health.live, health.ready, health.uptime_ms, parts, release=release, commit=commit
-        )
+            node, health.live, health.ready, health.uptime_ms, parts,
+            release=health.release, commit=health.commit,
+            saturation=None if load is None else load.saturation_per_mille / 1000,
+            heaviest_clients=tuple(ClientLoad(*e[:3], e.time_per_mille / 1000) for e in clients),
+        )  # fmt: skip
     for member in facts.layout.members:
         if member.broker_id not in statuses and member.state != "fenced":
             lost = ComponentStatus("connection", "failed", facts.silent.get(member.broker_id, ""))

@@ -263,6 +263,12 @@ KINDS = {
         " broker is affected, stop the broker.",
         is_warning=True,
     ),
+    "broker_saturated": Kind(
+        "{brokers} is saturated: {detail}",
+        "`streambus top` names the heaviest clients, which the broker slows down. If this is not a"
+        " passing backlog, add brokers or processes, or use faster disks.",
+        is_warning=True,
+    ),
     "defaults_conflict": Kind(
         "{brokers} ignores its {detail}, because the brokers were started with different values",
         "Choose a value with `streambus cluster settings -c {detail}=VALUE`. Without a cleanup"

@@ -79,6 +79,22 @@ class ClusterLayout(NamedTuple):
     hosts: Annotated[tuple[BrokerHost, ...], Since(1)] = ()
 
 
+class HeavyClient(NamedTuple):
+    """A client, and its share of a broker's time. Names that the caller may not see are empty."""
+
+    user: str
+    client_id: str
+    address: str
+    time_per_mille: Int32
+
+
+class BrokerLoad(NamedTuple):
+    """The share of recent time during which requests queued, and the heaviest clients."""
+
+    saturation_per_mille: Int32
+    clients: tuple[HeavyClient, ...]
+
+
 class BrokerStatusResponse(NamedTuple):
     """A broker's status. It serves records only while it ``has_lease``.
 
@@ -90,6 +106,7 @@ class BrokerStatusResponse(NamedTuple):
     has_ca_key: bool | None
     conditions: tuple[BrokerCondition, ...]
     layout: ClusterLayout | None
+    load: Annotated[BrokerLoad | None, Since(2)] = None
 
 
 def replication_problem(

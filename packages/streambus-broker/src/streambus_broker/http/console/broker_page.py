@@ -1,7 +1,8 @@
-"""A broker's page: its health, its replicas, and its effective settings."""
+"""A broker's page: its health, its load, its replicas, and its effective settings."""
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING
 
 from streambus_broker.config.broker import BrokerConfig
@@ -9,7 +10,11 @@ from streambus_broker.config.table import format_setting, settings_of
 from streambus_broker.controller.describe import member_state
 from streambus_broker.http.console.page_request import NotFoundError
 from streambus_broker.network.peers import PeerError
+from streambus_broker.status.reporter import redact
 from streambus_protocol import (
+    BrokerLoad,
+    BrokerStatusRequest,
+    BrokerStatusResponse,
     DescribeClusterRequest,
     DescribeClusterResponse,
     HealthRequest,
@@ -57,6 +62,7 @@ async def broker_page(page: PageRequest) -> Context:
         "member": next((e for e in cluster.members if e.broker_id == record.broker_id), None),
         "health": health,
         "ailing": [each for each in health.components if each.status != "ok"] if health else [],
+        "load": await _fetch_load(page, record.broker_id) if health else None,
         "problem": problem,
         "held_count": len(replicas),
         "internal_count": len(internal),
@@ -76,6 +82,18 @@ async def _fetch_health(page: PageRequest, broker_id: int) -> HealthResponse:
     if broker_id == page.broker.node.config.node_id:
         return await page.connection.request(HealthRequest(), HealthResponse)
     return await page.reader.request_as_broker(broker_id, HealthRequest(), HealthResponse)
+
+
+async def _fetch_load(page: PageRequest, broker_id: int) -> BrokerLoad | None:
+    """Fetch a broker's load; None if it does not report any."""
+    request = BrokerStatusRequest(with_layout=False)
+    if broker_id == page.broker.node.config.node_id:
+        return (await page.connection.request(request, BrokerStatusResponse)).load
+    try:
+        status = await page.reader.request_as_broker(broker_id, request, BrokerStatusResponse)
+    except PeerError:
+        return None
+    return redact(status, partial(page.is_authorized, "describe")).load
 
 
 def _settings(config: BrokerConfig) -> list[tuple[str, str, str]]:

@@ -45,11 +45,12 @@ from streambus_broker.http.metrics.security import security_metrics
 from streambus_broker.http.metrics.tiering import tier_metrics
 from streambus_broker.http.metrics.transactions import transaction_metrics
 from streambus_broker.network.calls import TimeSlice
+from streambus_broker.status.saturation import saturated_seconds
 from streambus_broker.telemetry.health import ProcessState
 from streambus_protocol import HAS_ACCELERATOR, ErrorCode
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Iterable, Iterator
+    from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 
     from starlette.requests import Request
 
@@ -288,7 +289,7 @@ def _gauge(name: str, text: str, value: float) -> Metric:
     return GaugeMetricFamily(f"streambus_{name}", text, value=value)
 
 
-def _labelled(name: str, text: str, label: str, values: dict[str, int]) -> Metric:
+def _labelled(name: str, text: str, label: str, values: Mapping[str, float]) -> Metric:
     family = CounterMetricFamily(f"streambus_{name}", text, labels=[label])
     for key, value in values.items():
         family.add_metric([key], value)
@@ -461,6 +462,12 @@ def _broker(broker: BrokerView) -> Iterator[Metric]:
         "loop_lag_max_seconds",
         "Longest delay of the event loop in the last 10 s.",
         lag.recent_max_s,
+    )
+    yield _labelled(
+        "saturated_seconds",
+        "Time during which requests waited for the event loop, storage or replication.",
+        "resource",
+        saturated_seconds(node),
     )
     yield _counter("loop_lag_seconds", "Total event loop delay.", lag.total_s)
     yield _counter("loop_turns", "Event loop delay samples.", lag.ticks)

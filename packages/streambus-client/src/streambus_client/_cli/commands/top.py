@@ -1,4 +1,4 @@
-"""``streambus top``: a live view of brokers, topics and groups.
+"""``streambus top``: a live view of brokers, topics, groups and clients.
 
 `take_sample` samples the cluster's state. The pure function `compare` computes the screen's rates
 from two samples.
@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 
     from rich.console import RenderableType
 
-    from streambus_client import Admin, ClusterDescription
+    from streambus_client import Admin, BrokerHealth, ClusterDescription
 
 TOPICS_MAX = 200
 """Only this many topics are sampled: each costs two requests per sample."""
@@ -50,6 +50,7 @@ class Sample:
         groups: Group → member count and lag in records.
         topic_count: The number of all topics, sampled or not.
         problem_count: The number of problems that ``cluster health`` reports.
+        health: The brokers' reports, with their load.
     """
 
     time_s: float
@@ -59,6 +60,7 @@ class Sample:
     groups: Mapping[str, tuple[int, int]]
     topic_count: int
     problem_count: int = 0
+    health: Sequence[BrokerHealth] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,6 +71,7 @@ class Screen:
     brokers: list[Row]
     topics: list[Row] = field(default_factory=list)
     groups: list[Row] = field(default_factory=list)
+    clients: list[Row] = field(default_factory=list)
 
 
 def take_sample(admin: Admin, pattern: str) -> Sample:
@@ -92,8 +95,10 @@ def take_sample(admin: Admin, pattern: str) -> Sample:
     for listed in admin.list_groups():
         with suppress(ClientError):
             groups[listed.name] = listed.member_count, admin.describe_group(listed.name).lag
-    problems = admin.cluster_health().problems
-    return Sample(time_s, cluster, ends, leaders, groups, len(names), len(problems))
+    health = admin.cluster_health()
+    return Sample(
+        time_s, cluster, ends, leaders, groups, len(names), len(health.problems), health.brokers
+    )
 
 
 def compare(before: Sample, now: Sample) -> Screen:
@@ -108,10 +113,14 @@ def compare(before: Sample, now: Sample) -> Screen:
         parts[topic] = parts.get(topic, 0) + 1
         leader = now.leaders.get((topic, number), -1)
         by_broker[leader] = by_broker.get(leader, 0.0) + rate
+    saturation = {
+        e.node_id: round(e.saturation * 100) for e in now.health if e.saturation is not None
+    }
     brokers = [
         {
             "node": each.node_id, "state": each.state, "leads": each.leaders,
             "holds": each.replicas, "records/s": round(by_broker.get(each.node_id, 0.0)),
+            "saturation%": saturation.get(each.node_id),
         }
         for each in now.cluster.members
     ]  # fmt: skip
@@ -125,7 +134,18 @@ def compare(before: Sample, now: Sample) -> Screen:
         groups.append({"group": name, "members": members, "lag": lag, "lag/s": round(lag_rate)})
     topics.sort(key=lambda row: (-row["records/s"], row["topic"]))
     groups.sort(key=lambda row: (-row["lag"], row["group"]))
-    return Screen(_summary(now, sum(by_topic.values())), brokers, topics, groups)
+    return Screen(_summary(now, sum(by_topic.values())), brokers, topics, groups, _clients(now))
+
+
+def _clients(now: Sample) -> list[Row]:
+    loads = [(broker.node_id, each) for broker in now.health for each in broker.heaviest_clients]
+    return [
+        {
+            "client": each.client_id, "user": each.user, "address": each.address, "node": node,
+            "time%": round(each.time_share * 100, 1),
+        }
+        for node, each in sorted(loads, key=lambda load: -load[1].time_share)
+    ]  # fmt: skip
 
 
 def _summary(now: Sample, rate: float) -> str:
@@ -157,7 +177,8 @@ def top(
 ) -> None:
     """Watch brokers, topics and groups.
 
-    Shows the current write rates and the lag of groups. Press Ctrl-C to exit.
+    Shows the current write rates, the lag of groups, and the heaviest clients.
+    Press Ctrl-C to exit.
     """
     from rich.console import Console
 
@@ -169,7 +190,7 @@ def top(
         if output is not Output.table:
             screen = compare(before, now)
             rows = {"brokers": screen.brokers, "topics": screen.topics, "groups": screen.groups}
-            write_object({"summary": screen.summary, **rows}, output)
+            write_object({"summary": screen.summary, **rows, "clients": screen.clients}, output)
         elif once or not console.is_terminal:
             console.print(render(compare(before, now), None))
         else:
@@ -203,10 +224,12 @@ def render(screen: Screen, height: int | None) -> RenderableType:
     from rich.console import Group
     from rich.text import Text
 
-    left = None if height is None else max(2, height - len(screen.brokers) - 9)
-    share = None if left is None else left // 2
+    tables = [rows for rows in (screen.topics, screen.groups, screen.clients) if rows]
+    share = None
+    if height is not None and tables:  # a table also needs a blank line and a header
+        share = max(1, (height - len(screen.brokers) - 5) // len(tables) - 2)
     parts: list[RenderableType] = [Text(screen.summary, "bold")]
-    for rows, rows_max in ((screen.brokers, None), (screen.topics, share), (screen.groups, share)):
+    for rows, rows_max in ((screen.brokers, None), *((each, share) for each in tables)):
         if rows:
             parts += [Text(""), _table(rows, rows_max)]
     return Group(*parts)
@@ -214,11 +237,14 @@ def render(screen: Screen, height: int | None) -> RenderableType:
 
 def _table(rows: Sequence[Row], rows_max: int | None) -> RenderableType:
     from rich.table import Table
+    from rich.text import Text
 
     table = Table(box=None, header_style="dim", pad_edge=False)
     for name, value in rows[0].items():
-        table.add_column(name.upper(), justify="right" if isinstance(value, int) else "left")
+        table.add_column(
+            name.upper(), justify="right" if isinstance(value, int | float) else "left"
+        )
     for row in rows[:rows_max]:
         style = "red" if row.get("state") == "fenced" else None
-        table.add_row(*map(format_cell, row.values()), style=style)
+        table.add_row(*(Text(format_cell(each)) for each in row.values()), style=style)
     return table

@@ -1,0 +1,209 @@
+"""The fair scheduler, on a clock that only the scheduled work advances."""
+
+import asyncio
+from functools import partial
+
+import pytest
+
+from streambus_broker.network.scheduler import (
+    HEAVY_ROUND_S,
+    LIGHT_ROUND_S,
+    TURN_S,
+    FairScheduler,
+    Flow,
+)
+
+
+class Loop:
+    """An event loop that runs one iteration at a time."""
+
+    def __init__(self):
+        self.now_s, self.ready = 100.0, []
+        self.scheduler = FairScheduler(self, lambda: self.now_s)
+
+    def call_soon(self, callback):
+        self.ready.append(callback)
+
+    def iterate(self):
+        began_s, ready, self.ready = self.now_s, self.ready, []
+        for callback in ready:
+            callback()
+        self.now_s += 0.000_01
+        return self.now_s - began_s
+
+    def run(self, duration_s):
+        """Return the length of the longest iteration."""
+        end_s, longest_s = self.now_s + duration_s, 0
+        while self.now_s < end_s:
+            longest_s = max(longest_s, self.iterate())
+        return longest_s
+
+    def request(self, flow, cost_s, then=lambda: None):
+        """Submit one step, and return whether it ran at once."""
+
+        def work():
+            self.now_s += cost_s
+            then()
+
+        if self.scheduler.begin(flow) is None:
+            self.scheduler.defer(flow, work)
+            return False
+        work()
+        self.scheduler.end()
+        return True
+
+    def flood(self, cost_s):
+        """Start a flow with an endless backlog."""
+        flow = Flow()
+
+        def work():
+            deadline_s = self.scheduler.begin(flow)
+            while self.now_s < deadline_s:
+                self.now_s += cost_s
+            self.scheduler.end()
+            self.scheduler.defer(flow, work)
+
+        self.scheduler.defer(flow, work)
+        return flow
+
+    def latency_s(self, flow, cost_s=0.0003):
+        began_s, done = self.now_s, []
+        self.request(flow, cost_s, lambda: done.append(self.now_s))
+        while not done:
+            self.iterate()
+        return done[0] - began_s
+
+
+@pytest.fixture
+def loop():
+    return Loop()
+
+
+def test_nothing_waits_below_saturation(loop):
+    flow = Flow()
+    for _ in range(1000):
+        assert loop.request(flow, 0.0005)
+        loop.iterate()
+    assert not flow.is_light
+    assert loop.scheduler.saturation.total_s(loop.now_s) == 0
+    loop.iterate()
+    assert not loop.ready  # the loop may sleep
+
+
+def test_an_iteration_is_bounded_and_the_backlog_counts_as_saturation(loop):
+    served = []
+    for index in range(1000):
+        loop.call_soon(partial(loop.request, Flow(), 0.001, partial(served.append, index)))
+    assert loop.run(1.1) < LIGHT_ROUND_S + 0.002
+    assert served == list(range(1000))
+    assert loop.scheduler.saturation.total_s(loop.now_s + 60) == pytest.approx(1, abs=0.02)
+
+
+@pytest.mark.parametrize("cost_s", [0.0001, 0.003, 0.010])
+def test_a_light_flow_overtakes_heavy_ones_even_after_a_pause(loop, cost_s):
+    quiet = Flow()
+    for _ in range(100):
+        loop.flood(cost_s)
+    loop.run(5)
+    loop.latency_s(quiet, 0.5)  # the process was descheduled
+    for _ in range(100):
+        assert loop.run(0.02) < HEAVY_ROUND_S + 2 * TURN_S + cost_s
+        assert loop.latency_s(quiet) < 0.001
+
+
+def test_a_quiet_flow_overtakes_a_burst_that_still_has_credit(loop):
+    quiet = Flow()
+    for _ in range(20):
+        loop.latency_s(quiet)
+        loop.run(0.02)
+    for _ in range(100):
+        loop.flood(0.003)
+    for _ in range(100):
+        assert loop.latency_s(quiet) < 0.001
+        loop.run(0.02)
+
+
+def test_a_crowd_that_waits_for_each_response_does_not_stay_light(loop):
+    due_s, quiet = {Flow(): 0 for _ in range(500)}, Flow()
+
+    def read_sockets():
+        for flow in [flow for flow, at_s in due_s.items() if at_s <= loop.now_s]:
+            del due_s[flow]
+            loop.request(flow, 0.001, lambda flow=flow: due_s.update({flow: loop.now_s + 0.02}))
+        loop.call_soon(read_sockets)
+
+    read_sockets()
+    loop.run(20)
+    for _ in range(100):
+        loop.run(0.04)
+        assert loop.latency_s(quiet) < 0.06  # a whole round takes 0.5 s
+
+
+def test_heavy_flows_get_equal_time_whatever_their_requests_cost(loop):
+    flows = [loop.flood(cost_s) for cost_s in (0.0001, 0.0015, 0.004, 0.015)]
+    loop.run(8)
+    assert [each.used_s for each in flows] == pytest.approx([2] * 4, rel=0.05)
+
+
+def test_new_connections_cannot_starve_a_heavy_flow(loop):
+    heavy = loop.flood(0.001)
+    loop.run(0.1)
+    heavy.take_used_s()
+    for _ in range(2000):
+        loop.request(Flow(), 0.001)
+    loop.run(1)
+    assert heavy.used_s > 0.15
+
+
+def test_an_exempt_flow_never_queues(loop):
+    peer = Flow()
+    peer.is_exempt = True
+    for _ in range(20):
+        loop.request(Flow(), 0.01)
+    assert all(loop.request(peer, 0.01) for _ in range(20))
+
+
+def test_a_flow_keeps_its_order_and_survives_a_failure(loop):
+    flow, order = Flow(credit_s=0), []
+    loop.scheduler.defer(flow, lambda: 1 / 0)
+    for index in range(3):
+        loop.request(flow, 0, partial(order.append, index))
+    assert not order
+    with pytest.raises(ZeroDivisionError):
+        loop.iterate()
+    loop.run(0.001)
+    assert order == [0, 1, 2]
+
+
+def test_a_producer_does_not_pay_for_the_fetch_that_it_wakes(loop):
+    producer, consumer = Flow(), Flow()
+    loop.request(producer, 0.001, partial(loop.request, consumer, 0.003))
+    assert (producer.used_s, consumer.used_s) == pytest.approx((0.001, 0.003))
+
+
+def test_tasks_take_turns_and_pay_for_their_steps():
+    async def main():
+        now_s, lengths_s = 1.0, []
+        scheduler = FairScheduler(asyncio.get_running_loop(), lambda: now_s)
+
+        async def handle():
+            nonlocal now_s
+            now_s += 0.002
+            await asyncio.sleep(0)
+
+        async def serve(flow):
+            for _ in range(10):
+                await scheduler.wait_for_turn(flow)
+                await scheduler.charged(flow, handle())
+            return flow.used_s
+
+        cancelled, *tasks = reversed([asyncio.create_task(serve(Flow())) for _ in range(100)])
+        while not all(each.done() for each in tasks):
+            before_s = now_s
+            await asyncio.sleep(0)
+            cancelled.cancel()
+            lengths_s.append(now_s - before_s)
+        assert [each.result() for each in tasks] == pytest.approx([0.02] * 99)
+        assert max(lengths_s) < 0.04  # all together take 0.2 s
+
+    asyncio.run(main())

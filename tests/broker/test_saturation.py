@@ -1,0 +1,135 @@
+"""A saturated broker serves quiet clients first, reports its state, and names the busy ones."""
+
+import asyncio
+from contextlib import ExitStack
+from itertools import count
+from urllib.request import urlopen
+
+from rich.console import Console
+
+from streambus_broker.embedded import EmbeddedBroker
+from streambus_broker.network.load import ClientName
+from streambus_broker.network.steps import run_to_completion
+from streambus_broker.status.reporter import redact
+from streambus_broker.status.saturation import SaturationMonitor
+from streambus_broker.testing import SimulatedCluster
+from streambus_client import Admin, AsyncAdmin, AsyncProducer
+from streambus_client._cli.commands.top import compare, render, take_sample
+from streambus_protocol import BrokerStatusRequest, HandshakeRequest, HealthRequest
+from tests.broker.conftest import config_for
+from tests.broker.raw import RawClient
+from tests.broker.secured import Certificates
+from tests.support.kafka_client import KafkaClient
+from tests.support.waiting import wait_until
+
+
+def make_work_costly(server):
+    """Let each reading of the scheduler's clock take a millisecond."""
+    clock, readings = server.steady_s, count()
+    server.steady_s = lambda: clock() + next(readings) / 1000
+
+
+def test_only_lasting_saturation_is_a_finding_and_it_ends_soon():
+    monitor, findings = SaturationMonitor(0), {}
+    for now_s in range(2, 200, 2):
+        burst_s, lasting_s = min(now_s, 10), min(max(now_s - 100, 0), 60)
+        monitor.add(now_s, {"event_loop": burst_s, "storage": lasting_s}, {})
+        if problem := monitor.problem():
+            findings[now_s] = problem
+    assert list(findings) == list(range(116, 164, 2))
+    assert findings[150] == "requests wait for its disk 100% of the time"
+
+
+def test_clients_are_ranked_by_their_recent_time():
+    monitor = SaturationMonitor(0)
+    monitor.add(2, {}, {ClientName("", "gone", ""): 2})
+    for now_s in (4, 6, 8):
+        monitor.add(now_s, {}, {ClientName("u", f"\x1b{n}", "a"): n / 100 for n in range(20)})
+    assert monitor.load().clients == tuple(("u", f"?{n}", "a", n * 5) for n in range(19, 9, -1))
+
+
+def test_a_quiet_producer_passes_bulk_ones_while_the_disk_is_behind(monkeypatch):
+    cluster = SimulatedCluster(seed=1, brokers=1)
+
+    async def program():
+        options = {"random": cluster.random}
+        async with (
+            AsyncAdmin(cluster.address, **options) as admin,
+            AsyncProducer(cluster.address, **options) as bulk,
+            AsyncProducer(cluster.address, **options) as quiet,
+        ):
+            await admin.create_topic("t", partitions=1)
+            value = cluster.random.randbytes(150_000)
+            await bulk.send("t", value)  # the next request tries the fast path
+            tree = cluster.machines[1].broker.node.store.tree
+            monkeypatch.setattr(type(tree), "is_near_stall", True)
+            for _ in range(17):
+                sending = asyncio.create_task(bulk.send("t", value))
+                await asyncio.sleep(0.1)
+                async with asyncio.timeout(0.1):
+                    passed = await quiet.send("t", b"v")
+                assert (await sending).offset == passed.offset + 1
+            assert "saturated: requests wait for its disk" in str(await admin.cluster_health())
+            await asyncio.sleep(8)
+            assert "saturated" not in str(await admin.cluster_health())
+
+    cluster.run(program)
+
+
+def test_top_console_and_metrics_show_the_load_of_each_protocol():
+    with ExitStack() as stack:
+        running = stack.enter_context(EmbeddedBroker(kafka=True, http="127.0.0.1:0"))
+        admin = stack.enter_context(Admin(running.address))
+        native = stack.enter_context(RawClient(running.address, handshake=False))
+        kafka = stack.enter_context(KafkaClient(running.kafka_address))
+        native.call(HandshakeRequest("raw/[/x]<b>", "0", None))
+        kafka.create("t")
+        make_work_costly(running.broker.node.server)
+
+        def get(path):
+            with urlopen(f"http://{running.http_address}/{path}", timeout=60) as response:
+                return response.read().decode()
+
+        def shows_all():
+            native.socket.sendall(b"".join(native.encode(HealthRequest()) for _ in range(20)))
+            order = [native.receive_frame().correlation_id for _ in range(20)]
+            assert order == sorted(order)
+            kafka.fetch("t", wait_ms=200)
+            page, sample, console = (
+                get("console/broker?id=1"),
+                take_sample(admin, "*"),
+                Console(width=200),
+            )
+            with console.capture() as captured:
+                console.print(render(compare(sample, sample), None))
+            names = "[/x]<b>", "(HTTP)", "\nstreambus "
+            return "[/x]&lt;b&gt;" in page and all(each in captured.get() for each in names)
+
+        wait_until(shows_all)
+        metric = get("metrics").partition('saturated_seconds_total{resource="event_loop"} ')[2]
+        assert float(metric.split()[0]) > 0
+
+
+def test_names_of_clients_need_permissions(tmp_path):
+    certificates = Certificates(tmp_path / "certificates")
+    with ExitStack() as stack:
+        config = config_for(tmp_path / "data", security=certificates.broker(1))
+        running = stack.enter_context(EmbeddedBroker(config))
+        admin, monitor, tenant = (
+            stack.enter_context(Admin(running.address, security=certificates.user(name)))
+            for name in ("admin", "monitor", "tenant")
+        )
+        admin.alter_grants("monitor", add=["monitor"])
+        admin.alter_grants("tenant", add=["manage tenant-*"])
+        server = running.broker.node.server
+
+        def heaviest(caller):
+            server.loop.call_soon_threadsafe(server.client_times.add, "eve", "etl", "192.0.2.1", 99)
+            clients = caller.cluster_health().brokers[0].heaviest_clients
+            return [(each.user, each.client_id, each.address) for each in clients[:1]]
+
+        wait_until(lambda: heaviest(admin) == [("eve", "etl", "192.0.2.1")])
+        assert heaviest(monitor) == [("", "etl", "192.0.2.1")]
+        assert heaviest(tenant) == []
+        status = run_to_completion(running.broker.status.status(BrokerStatusRequest(False)))
+    assert redact(status, lambda kind, _: kind == "cluster").load.clients[0] == ("", "", "", 1000)

@@ -1,0 +1,89 @@
+"""Bulk producers wait for the disk, and quiet ones do not; in virtual time."""
+
+import asyncio
+from functools import partial
+
+from streambus_broker.network.scheduler import FairScheduler, Flow
+from streambus_broker.partitions.write_admission import (
+    ALLOWANCE_BYTES,
+    WAIT_S_MAX,
+    WINDOW_BYTES,
+    WriteAdmission,
+)
+from streambus_broker.testing import Simulation
+
+
+class Disk:
+    def __init__(self, sync_s=0.004):
+        self.loop = loop = asyncio.get_running_loop()
+        self.is_near_stall, self.appended = False, []
+        self.admission = WriteAdmission(
+            loop,
+            FairScheduler(loop, loop.time),
+            lambda: self.is_near_stall,
+            lambda done: bool(loop.call_later(sync_s, done, None)),
+        )
+
+    def admits(self, flow=None, size_bytes=200):
+        return self.admission.admits(flow or Flow(), size_bytes, needs_sync=True)
+
+    def produce(self, count):
+        for index in range(count):
+            if self.admits(flow := Flow(), WINDOW_BYTES // 4):
+                self.appended.append(index)
+            else:
+                self.admission.wait(flow, WINDOW_BYTES // 4, partial(self.appended.append, index))
+
+
+def simulated(scenario):
+    return lambda: Simulation(1).run(scenario)
+
+
+@simulated
+async def test_unsynced_bytes_are_bounded_only_beside_a_quiet_producer():
+    disk = Disk()
+    assert disk.admits()
+    disk.produce(20)
+    await asyncio.sleep(0.001)
+    for count in (4, 8, 12, 16, 20):
+        assert disk.appended == list(range(count))
+        assert disk.admits()
+        await asyncio.sleep(0.004)
+    await asyncio.sleep(10)
+    disk.produce(20)
+    assert len(disk.appended) == 40
+    assert 0.015 < disk.admission.saturation.total_s(disk.loop.time()) < 0.017
+
+
+@simulated
+async def test_a_disk_with_slow_syncs_gets_a_larger_window():
+    disk = Disk(sync_s=0.05)
+    disk.admits()
+    disk.produce(100)
+    await asyncio.sleep(0.06)
+    assert 40 <= len(disk.appended) <= 45
+
+
+@simulated
+async def test_only_the_allowance_passes_near_a_stall():
+    disk, flow = Disk(), Flow()
+    disk.is_near_stall = True
+    disk.produce(10)
+    assert sum(disk.admits(flow, 1024) for _ in range(1000)) == ALLOWANCE_BYTES // 1024
+    assert disk.admits()
+    await asyncio.sleep(1)
+    assert not disk.appended
+    disk.is_near_stall = False
+    assert not disk.admits(size_bytes=WINDOW_BYTES)  # it would overtake
+    await asyncio.sleep(0.1)
+    assert disk.appended == list(range(10))
+    assert disk.admits(flow)
+
+
+@simulated
+async def test_requests_do_not_wait_forever_for_a_hung_disk():
+    disk = Disk()
+    disk.is_near_stall = True
+    disk.produce(10)
+    await asyncio.sleep(WAIT_S_MAX + 0.01)
+    assert disk.appended == list(range(10))
