@@ -118,12 +118,13 @@ def test_a_quiet_flow_overtakes_a_burst_that_still_has_credit(loop):
         loop.run(0.02)
     for _ in range(100):
         loop.flood(0.003)
+    loop.run(0.31)  # their first turns show their cost
     for _ in range(100):
         assert loop.latency_s(quiet) < 0.001
         loop.run(0.02)
 
 
-def test_a_crowd_that_waits_for_each_response_does_not_stay_light(loop):
+def test_a_quiet_flow_overtakes_a_crowd_that_waits_for_each_response(loop):
     due_s, quiet = {Flow(): 0 for _ in range(500)}, Flow()
 
     def read_sockets():
@@ -133,10 +134,10 @@ def test_a_crowd_that_waits_for_each_response_does_not_stay_light(loop):
         loop.call_soon(read_sockets)
 
     read_sockets()
-    loop.run(20)
+    loop.run(5)
     for _ in range(100):
         loop.run(0.04)
-        assert loop.latency_s(quiet) < 0.06  # a whole round takes 0.5 s
+        assert loop.latency_s(quiet) < 0.01  # a whole round takes 0.5 s
 
 
 def test_heavy_flows_get_equal_time_whatever_their_requests_cost(loop):

@@ -140,12 +140,24 @@ def test_writer_waiting_for_flush_gets_disk_full_error(eagerness: float) -> None
             accepted[b"%03d" % number] = b"v" * 100
     with pytest.raises(DiskFullError):  # at once, without waiting again
         tree.put(b"more", b"v")
+    assert not tree.is_near_stall  # waiting would not help
     assert dict(tree.scan()) == accepted
     world.disk.heal()
     tree.flush()
     tree.put(b"room", b"again")
     tree.close()
     assert contents(world) == {**accepted, b"room": b"again"}
+
+
+def test_a_tree_is_near_a_stall_one_memtable_before_it() -> None:
+    with open_tree(new_world(eagerness=0.0), memtable_bytes=2048, memtables_max=1) as tree:
+        states = []
+        for number in range(200):
+            tree.put(b"%03d" % number, b"v" * 100)
+            states.append(tree.is_near_stall)
+        assert (states[0], any(states)) == (False, True)
+        tree.flush()
+        assert not tree.is_near_stall
 
 
 def test_flush_that_ends_after_the_tree_failed_installs_nothing() -> None:

@@ -9,8 +9,8 @@ Rules:
 - A flow earns credit slowly while it is idle, and `TURN_S` for each pass through the heavy queue.
 - Each class has its own time in a loop iteration, so neither starves the other. Light flows go
   first. Timers, tasks and socket reads run between two such rounds.
-- Among light flows, those with short turns go first. This covers the start of a burst, while the
-  busy flows still have credit.
+- Among light flows, those with short turns go first. This covers the start of a burst, and a
+  crowd of connections that each use little time.
 - A flow runs at once if its class has time left and no queue. So nothing waits below saturation.
 - Exempt flows, which belong to other brokers, never queue.
 
@@ -43,10 +43,7 @@ _CREDIT_S_MAX = 4 * TURN_S
 _DEBT_S_MAX = 0.020
 _IDLE_SHARE = 0.08
 """The credit for a second of idleness. A flow that uses a smaller share of the time stays light."""
-_CROWD, _CROWD_MAX = 4, 8
-"""`_CROWD` queued light flows halve `_IDLE_SHARE`, so that the busiest of them become heavy."""
-_OVERTAKING_FACTOR = 250
-"""A queued light flow can be overtaken for this multiple of its usual turn: 0.5 s at most."""
+_OVERTAKING_ROUNDS = 6
 _TASK_S_MIN = 0.0005
 """The least time that a round reserves for a task that it wakes."""
 
@@ -70,7 +67,7 @@ class Flow:
     def __init__(self, credit_s: float = _CREDIT_S_MAX) -> None:
         self.credit_s = credit_s
         self.used_s = self.task_s = self.idle_since_s = 0.0
-        self.turn_s = TURN_S
+        self.turn_s = 0.0
         self.is_exempt = False
         self.waiting: list[Callable[[], None]] = []
 
@@ -149,10 +146,7 @@ class FairScheduler:
         elif flow.waiting:
             return None
         else:
-            share = _IDLE_SHARE
-            if crowd := self._light.queue:
-                share /= 1 + min(len(crowd), _CROWD_MAX) / _CROWD
-            credit_s = flow.credit_s + (now_s - flow.idle_since_s) * share
+            credit_s = flow.credit_s + (now_s - flow.idle_since_s) * _IDLE_SHARE
             flow.credit_s = credit_s if credit_s < _CREDIT_S_MAX else _CREDIT_S_MAX
             flow.idle_since_s = now_s
             chosen, deadline_s = self._light if credit_s > 0 else self._heavy, now_s + TURN_S
@@ -167,7 +161,7 @@ class FairScheduler:
         self._pay(now_s := self.steady_s())
         flow, _, deadline_s = self._turns.pop()
         took_s = TURN_S - (deadline_s - now_s) if now_s < deadline_s else TURN_S
-        flow.turn_s += (took_s - flow.turn_s) / 4
+        flow.turn_s += (took_s - flow.turn_s) / 2
 
     def defer(self, flow: Flow, work: Callable[[], None]) -> None:
         """Call ``work`` in a later turn of a flow, after the flow's earlier callbacks."""
@@ -225,7 +219,9 @@ class FairScheduler:
     def _enqueue(self, flow: Flow) -> None:
         now_s = self.steady_s()
         if flow.is_light:
-            due_s = now_s + _OVERTAKING_FACTOR * min(flow.turn_s + flow.task_s, TURN_S)
+            # It is due after a few rounds of its equals, so cheaper flows cannot starve it.
+            length = _OVERTAKING_ROUNDS * len(self._light.queue)
+            due_s = now_s + length * min(flow.turn_s + flow.task_s, TURN_S)
             heappush(self._light.queue, (due_s, next(self._arrivals), flow))
         else:
             heappush(self._heavy.queue, (0.0, next(self._arrivals), flow))
