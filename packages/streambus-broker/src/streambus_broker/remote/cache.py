@@ -35,7 +35,7 @@ _IDLE_S = 10.0
 _REPEAT_S = 0.001
 """The time that a woken reader has to repeat its read."""
 _DOWNLOADS_MAX = 2048
-_BUSY_DOWNLOADS = 192
+_BUSY_DOWNLOADS = 384
 _GATHER_S = 0.02
 """A busy cache wakes a reader this much later, so that one read takes several downloads."""
 ENTRY_BYTES_MIN = 2048
@@ -177,7 +177,7 @@ class DownloadCache:
             del self._tasks[task]
             if entry.loaded_s is None:  # abandoned or cancelled
                 self._remove(key)
-            gathers = 2 * len(self._tasks) > _BUSY_DOWNLOADS and not self._turn.locked()
+            gathers = 4 * len(self._tasks) > _BUSY_DOWNLOADS and not self._turn.locked()
             if entry.has_waiters and entry.loaded_s is not None and gathers:
                 self._loop.call_later(_GATHER_S, self._notify, entry)
             elif entry.has_waiters:

@@ -21,7 +21,6 @@ from streambus_broker.errors import BackupError, RemotePendingError, RemoteReadE
 from streambus_broker.log.compaction import is_control
 from streambus_broker.log.remote_reads import when_downloaded
 from streambus_broker.log.time_search import find_in_batch
-from streambus_broker.objects.overlap import Budget
 from streambus_broker.objects.sealing import DamagedObjectError
 from streambus_broker.remote.cache import ENTRY_BYTES_MIN, DownloadCache
 from streambus_broker.remote.manifest import Manifest, clip
@@ -42,7 +41,7 @@ if TYPE_CHECKING:
 
 _ValueT = TypeVar("_ValueT")
 
-_REQUESTS_MAX, _QUERIES_MAX = 128, 32
+_REQUESTS_MAX, _QUERIES_MAX = 192, 32
 _EXTENT_BYTES = 450  # an `Extent` with its name and numbers, in memory
 _JOINED_CHUNKS_MAX = 128  # bounds the time for which one read occupies the event loop
 _INDEXES_AHEAD_MAX = 16
@@ -92,7 +91,9 @@ class RemoteReader:
         self._chunks = DownloadCache(cache_bytes - cache_bytes // 4)
         self._lookups = DownloadCache(cache_bytes // 8, _measure)
         self._results = DownloadCache(cache_bytes // 8)  # manifests would evict them
-        self._requests, self._queries = Budget(_REQUESTS_MAX), Budget(_QUERIES_MAX)
+        # A `Budget` admits one waiter per iteration of the event loop, which would limit a replay.
+        self._requests = asyncio.Semaphore(_REQUESTS_MAX)
+        self._queries = asyncio.Semaphore(_QUERIES_MAX)
         self._ahead = ReadAhead(cache_bytes // 2)
         self._last_read: tuple[Hashable, int, _Read] | None = None
         self._ever_damaged: set[int] = set()  # partition ids
@@ -274,7 +275,7 @@ class RemoteReader:
         """Return the cached result of ``run(log, *arguments)``, or start it."""
 
         async def walk() -> _ValueT:
-            async with self._queries.hold():
+            async with self._queries:
                 return await run(log, *arguments)
 
         key = run, self._version(log), arguments
@@ -444,7 +445,7 @@ class RemoteReader:
     ) -> _ValueT:
         self.download_count += 1
         try:
-            async with self._requests.hold():
+            async with self._requests:
                 try:
                     value = await read(self._repository())
                 except (FileNotFoundError, DamagedObjectError) as error:

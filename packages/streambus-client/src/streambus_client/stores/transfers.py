@@ -16,10 +16,9 @@ import contextlib
 import math
 import os
 import threading
-from concurrent.futures import Future
 from functools import partial
 from queue import Empty, SimpleQueue
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING, Generic, TypeVar
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -31,7 +30,7 @@ _CANCEL_WAIT_S = 2.0
 """How long a cancelled request may take to end, so that a stopped broker writes nothing more."""
 _THREADS_MAX = 512
 """The limit for each store, so that a hung store does not stop the requests to another."""
-_threads: dict[str, threading.BoundedSemaphore] = {}
+_running: dict[str, set[object]] = {}
 _abandoned: dict[str, set[object]] = {}
 """For each store, the requests that still run although no caller waits for them."""
 _ABANDONED_ALLOWED_MIN, _DESCRIPTOR_SHARE = 64, 16
@@ -100,23 +99,21 @@ class Transfer:
                 self.report_progress()
 
         probe_until_s = self._loop.time() + upload_bytes / _UPLOAD_BYTES_PER_S_MIN
-        result = _start_thread(lambda: request(self), self._url)
+        call = _Call(lambda: request(self), self._url)
         try:
             while (left_s := self._deadline_s - self._loop.time()) > 0:
-                await asyncio.wait([result], timeout=min(left_s, self._timeout_s / 4))
-                if result.done():
-                    return result.result()
+                if await call.wait(min(left_s, self._timeout_s / 4)):
+                    return call.result()
                 if self._loop.time() < probe_until_s:
-                    _start_thread(run_probe, self._url).cancel()
+                    _Call(run_probe, self._url).close()
             raise TimeoutError
         except asyncio.CancelledError:
             self._is_abandoned = True
-            await asyncio.wait([result], timeout=_CANCEL_WAIT_S)
+            await call.wait(_CANCEL_WAIT_S)
             raise
         finally:
             self._is_abandoned = True
-            result.cancel()
-            del result  # its error's traceback would form a cycle that holds the data
+            call.close()
 
 
 def _abandoned_max() -> int:
@@ -124,44 +121,78 @@ def _abandoned_max() -> int:
     return descriptors // _DESCRIPTOR_SHARE if descriptors > 0 else _THREADS_MAX
 
 
-def _start_thread(work: Callable[[], _ResultT], url: str) -> asyncio.Future[_ResultT]:
-    """Run ``work`` in a daemon thread; cancelling the future only discards the result."""
-    threads = _threads.get(url) or _threads.setdefault(
-        url, threading.BoundedSemaphore(_THREADS_MAX)
-    )
-    abandoned = _abandoned.setdefault(url, set())
-    if (count := len(abandoned)) >= _ABANDONED_ALLOWED_MIN and count >= _abandoned_max():
-        raise OSError(f"{count} earlier requests to the store have not returned")
-    if not threads.acquire(blocking=False):
-        raise OSError(f"{_THREADS_MAX} earlier requests to the store have not returned")
-    result: Future[_ResultT] = Future()
-    result.set_running_or_notify_cancel()
+class _Call(Generic[_ResultT]):
+    """Runs ``work`` in a daemon thread, at a fraction of the cost of `asyncio.wrap_future`.
 
-    def run(result: Future[_ResultT]) -> None:
+    Raises:
+        OSError: Too many requests to the store are running.
+    """
+
+    _result: _ResultT
+
+    def __init__(self, work: Callable[[], _ResultT], url: str) -> None:
+        self._loop = asyncio.get_running_loop()
+        self._waiter: asyncio.Future[None] | None = None
+        self._errors: list[Exception] = []
+        self._is_done = self._is_closed = False
+        self._running = _running.setdefault(url, set())
+        self._abandoned = _abandoned.setdefault(url, set())
+        if (count := len(self._abandoned)) >= _ABANDONED_ALLOWED_MIN and count >= _abandoned_max():
+            raise OSError(f"{count} earlier requests to the store have not returned")
+        if len(self._running) >= _THREADS_MAX:
+            raise OSError(f"{_THREADS_MAX} earlier requests to the store have not returned")
         try:
-            result.set_result(work())
-        except Exception as error:  # noqa: BLE001 - the caller gets it
-            result.set_exception(error)
-        except BaseException as panic:  # noqa: BLE001 - as obstore raises for a malformed endpoint
-            result.set_exception(OSError(f"the store's client failed: {panic}"))
+            requests = _idle_or_new_thread()
+        except RuntimeError as exc:
+            raise OSError(str(exc)) from exc
+        self._running.add(self)
+        requests.put(partial(self._run, work))
+
+    async def wait(self, timeout_s: float) -> bool:
+        """Wait for the work; return whether it has ended."""
+        self._waiter = self._loop.create_future()
+        timer = self._loop.call_later(0 if self._is_done else timeout_s, self._wake)
+        try:
+            await self._waiter  # also after quick work, so that other tasks run between requests
         finally:
-            threads.release()
-            del result  # see `Transfer.run`
+            timer.cancel()
+        return self._is_done
 
-    try:
-        _idle_or_new_thread().put(partial(run, result))
-    except RuntimeError as exc:
-        threads.release()
-        raise OSError(str(exc)) from exc
-    awaited = asyncio.wrap_future(result)
-    awaited.add_done_callback(partial(_note_abandoned, abandoned, result))
-    return awaited
+    def result(self) -> _ResultT:
+        """Return the result of the ended work, or raise its error."""
+        if self._errors:
+            raise self._errors.pop()
+        return self._result
 
+    def close(self) -> None:
+        """Discard the outcome. Work that still runs counts as abandoned until it ends."""
+        self._abandoned.add(self)
+        self._is_closed = True
+        if self._is_done:
+            self._forget()
 
-def _note_abandoned(abandoned: set[object], result: Future[_ResultT], _: object) -> None:
-    if not result.done():
-        abandoned.add(result)
-        result.add_done_callback(abandoned.discard)
+    def _forget(self) -> None:
+        self._abandoned.discard(self)
+        self._errors.clear()  # a traceback would form a cycle that holds the data
+
+    def _wake(self) -> None:
+        if self._waiter is not None and not self._waiter.done():
+            self._waiter.set_result(None)
+
+    def _run(self, work: Callable[[], _ResultT]) -> None:
+        try:
+            self._result = work()
+        except Exception as error:  # noqa: BLE001 - the caller gets it
+            self._errors.append(error)
+        except BaseException as panic:  # noqa: BLE001 - as obstore raises for a malformed endpoint
+            self._errors.append(OSError(f"the store's client failed: {panic}"))
+        self._running.discard(self)
+        self._is_done = True
+        if self._is_closed:  # each thread sets its flag first, so at least one sees both
+            self._forget()
+        else:
+            with contextlib.suppress(RuntimeError):  # the event loop has closed
+                self._loop.call_soon_threadsafe(self._wake)
 
 
 def _idle_or_new_thread() -> SimpleQueue[Callable[[], None]]:
