@@ -182,7 +182,7 @@ async def test_a_segment_that_repairs_the_log_in_part_stays_reported(site):
     await until_remote(site.cluster, "t", 13)
     await site.bucket.delete([max(site.objects("segment"))])
     assert (await site.admin("start_tiering", URL)).unresolved_count == 1
-    await until(lambda: site.bucket.objects.get("held/1") == f"{name}\n".encode())
+    assert site.bucket.objects["held/1"].decode().split() == [name]
     await site.bucket.delete([name])
     assert (await site.admin("start_tiering", URL)).unresolved_count == 0
     await site.check()

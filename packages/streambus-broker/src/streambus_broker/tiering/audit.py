@@ -235,10 +235,7 @@ class Audit:
         self.held[partition_id] = finding or before
         if finding is not None and self._listed.get(partition_id) != finding.names:
             with contextlib.suppress(OSError):  # the next review tries again
-                await repository.store.delete([name])
-                await repository.store.create(
-                    name, "".join(f"{e}\n" for e in finding.names).encode()
-                )
+                await _replace(repository, name, "".join(f"{e}\n" for e in finding.names).encode())
                 self._listed[partition_id] = finding.names
 
 
@@ -316,6 +313,15 @@ class _SegmentCheck:
                 0
             ]
         return bytes(found)
+
+
+async def _replace(repository: TierRepository, name: str, data: bytes) -> None:
+    """Replace an object only if it differs, because `tier export` fails while it is absent."""
+    with contextlib.suppress(FileNotFoundError):
+        if await repository.store.read(name) == data:
+            return
+        await repository.store.delete([name])
+    await repository.store.create(name, data)
 
 
 def _unexplained(partition_id: int, subject: str, names: list[str]) -> Finding:
