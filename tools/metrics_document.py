@@ -33,7 +33,7 @@ or of the first if none is exact; alert above 60. |
 | `streambus_backup_verified_age_seconds` | Age of the newest verified restore point. |
 | `streambus_backup_restored_age_seconds` | Age of the newest point that passed a restore test. |
 | `streambus_backup_behind_records` | Committed records that are not saved yet. |
-| `streambus_backup_history_records` | Older records still to be copied from tiered storage. |"""
+| `streambus_backup_history_records` | Older records still to be copied. |"""
 _CONNECTORS = """
 ## Connectors
 

@@ -139,7 +139,7 @@ def test_the_interval_sets_the_number_of_writes_even_with_a_slow_store():
             assert (await admin.backup_status()).behind["t"] < 60
 
     cluster.run(program)
-    assert len(cluster.bucket.objects) == 1 + 3 * 2  # the owner; an object and a manifest per round
+    assert len(cluster.bucket.objects) == 1 + 3 * 3  # the owner; data, manifest and head per round
 
 
 def test_the_controller_waits_for_a_slow_upload_of_another_broker():

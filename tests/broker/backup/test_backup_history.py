@@ -61,6 +61,7 @@ def test_data_needed_by_a_restore_point_is_never_deleted() -> None:
     async def live() -> int:
         for stop in range(STANDING_EVERY // 2, count + 1, STANDING_EVERY // 2):
             await write_history(place, stop)
+            await place.create_head((await place.read_manifest(stop - 1))[0])
             await merge_into_volumes(place)
             tidied = await delete_expired(place, stop * STEP_MS - keep_ms)
         return tidied.first_ms
@@ -75,6 +76,7 @@ def test_data_needed_by_a_restore_point_is_never_deleted() -> None:
         return plan.parts[1].end.end_offset
 
     first_ms = asyncio.run(live())
+    assert len(asyncio.run(place.heads(0, count))) == 8  # two for each of the last four volumes
     left = [name for name in bucket.objects if name.startswith(DATA)]
     needed = (keep_ms + GRACE_MS) // STEP_MS + KEPT
     assert needed <= len(left) < needed + 3 * STANDING_EVERY

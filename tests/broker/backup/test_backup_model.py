@@ -68,9 +68,10 @@ class Log:
 
 
 class Model:
-    def __init__(self, seed: int, *, is_tiered: bool) -> None:
-        self.is_tiered = is_tiered
+    def __init__(self, seed: int, *, is_tiered: bool, backlog: int) -> None:
+        self.is_tiered, self.backlog = is_tiered, backlog
         self.local_starts: dict[int, list[int]] = {}
+        self.has_local_tail = False
         self.random = Random(seed)
         self.bucket = SimulatedBucket(self.random)
         self.bucket.answers_s = 0
@@ -82,7 +83,7 @@ class Model:
 
     def change(self) -> None:
         if self.random.random() < 0.1:
-            count = self.random.randrange(30)
+            count = self.random.randrange(30 + self.backlog)
             self.logs[next(self.numbers)] = Log([0] * count, local_start=count * self.is_tiered)
         if len(self.logs) > 4:
             del self.logs[self.random.choice(list(self.logs))]
@@ -96,6 +97,8 @@ class Model:
             self.local_starts.setdefault(key, []).append(log.local_start)
         if self.is_tiered and self.random.random() < 0.5:
             self.ledger.start_tails()
+        if self.backlog and self.random.random() < 0.3:
+            self.ledger.review_backlog(compacted=range(0, time_ms, 7))
         topics = {
             str(key): TopicRecord(str(key), bytes(16), (PartitionRecord(key, (1,), 1, 0, (1,)),))
             for key in self.logs
@@ -113,6 +116,7 @@ class Model:
         objects = []
         for key, (start, end) in self.ledger.wanted_ranges().items():
             log = self.logs[abs(key)]
+            self.has_local_tail |= key < 0 and start > log.local_start
             if start < log.local_start and self.random.random() * 12 > records_max:
                 continue
             name, stop = f"{DATA}/{next(self.numbers)}", min(end, start + records_max)
@@ -137,7 +141,8 @@ class Model:
         for key, records in self.past[plan.time_ms].items():
             gaps = plan.parts[key].gaps
             assert not gaps or plan.exact_ms < plan.time_ms
-            assert all(stop <= max(self.local_starts[key]) for _, stop in gaps)
+            if not (self.backlog and key % 7):
+                assert all(stop <= max(self.local_starts[key]) for _, stop in gaps)
             assert restored[key].items() >= {
                 each for each in records.items() if not any(a <= each[0] < b for a, b in gaps)
             }
@@ -154,6 +159,7 @@ class Model:
         now_ms = self.note()
         await self.commit(self.upload(10**6))
         assert self.ledger.last_ms == now_ms, "the backup stands still"
+        assert self.has_local_tail or not self.backlog
         await merge_into_volumes(self.place)
         await delete_expired(self.place, now_ms + GRACE_MS)
         planner = RestorePlanner(NEWEST_MS)
@@ -164,6 +170,6 @@ class Model:
 
 
 @pytest.mark.parametrize("is_tiered", [False, True])
-@pytest.mark.parametrize("seed", range(5))
-def test_each_retained_restore_point_restores_its_records(seed: int, is_tiered: bool) -> None:
-    asyncio.run(Model(seed, is_tiered=is_tiered).run())
+@pytest.mark.parametrize(("seed", "backlog"), [*((n, 0) for n in range(5)), (0, 200), (1, 200)])
+def test_each_retained_restore_point_restores_its_records(seed, backlog, is_tiered):
+    asyncio.run(Model(seed, is_tiered=is_tiered, backlog=backlog).run())

@@ -181,9 +181,8 @@ def test_each_damaged_or_missing_object_is_named(past: Past) -> None:
         return asyncio.run(verify(place, 1.0, random, lambda _: None)).problems
 
     assert problems(objects) == []
-    newest = max(name for name in objects if name.startswith("manifests/"))
     for name, whole in objects.items():
-        if name in ("owner", newest):  # that the newest one is missing, only the cluster knows
+        if name == "owner" or name.startswith("heads/"):  # a restore needs no head
             continue
         bit = random.randrange(8 * len(whole))
         damaged = bytearray(whole)

@@ -2,11 +2,16 @@
 
 import asyncio
 
+from streambus_broker.backup.backlog import Progress, wants_tails
+from streambus_broker.backup.plan import NEWEST_MS
+from streambus_broker.backup.repository import Repository
+from streambus_broker.backup.topics import restore_topics
 from streambus_broker.commands.backup import show_status
 from streambus_broker.commands.output import Output
 from streambus_broker.testing import SimulatedCluster
 from streambus_client import AsyncAdmin, AsyncProducer
-from tests.support.simulated_backups import URL
+from tests.links.sites import TOPIC, Site
+from tests.support.simulated_backups import URL, planned
 
 
 def test_status_counts_down_the_local_backlog_before_the_first_restore_point(capsys):
@@ -29,3 +34,41 @@ def test_status_counts_down_the_local_backlog_before_the_first_restore_point(cap
     cluster.run(story)
     assert list(dict.fromkeys(filter(None, left))) == [4, 3, 2, 1]
     assert "3 records behind" in capsys.readouterr().out
+
+
+def test_new_records_are_restorable_before_a_long_local_backlog():
+    site = Site(0, brokers=1)
+    repository = Repository(URL, site.bucket, None)
+    old = [site.random.randbytes(1000) for _ in range(70)]
+
+    async def restored(name):
+        plan = await planned(repository, NEWEST_MS, [TOPIC])
+        names = {TOPIC: name}
+        await restore_topics(repository, plan, site.admin, site.importer, names, lambda _: None)
+        return await site.values(name)
+
+    @site.run
+    async def _():
+        async with site.connected():
+            await site.admin.create_topic(TOPIC, partitions=1)
+            for each in old:
+                await site.write(each)
+            await site.admin.start_backup(URL, throttle_bytes_per_s=1000)
+            await asyncio.sleep(10)
+            await site.write(b"new")
+            await asyncio.sleep(20)
+            status = await site.admin.backup_status()
+            assert (status.is_exact, status.history_records > 30) == (False, True)
+            *copied, last = await restored("early")
+            assert (copied, last) == (old[:40][: len(copied)], b"new")
+            await site.admin.start_backup(URL)
+            await asyncio.sleep(10)
+            status = await site.admin.backup_status()
+            assert (status.is_exact, status.history_records) == (True, 0)
+            assert await restored("whole") == [*old, b"new"]
+
+
+def test_new_records_do_not_go_first_if_the_backlog_would_never_end():
+    assert not wants_tails(Progress(copied=20, appended=10, left=1000), has_tails=False)
+    assert wants_tails(Progress(copied=20, appended=10, left=1000), has_tails=True)
+    assert not wants_tails(Progress(copied=10, appended=10, left=1000), has_tails=True)

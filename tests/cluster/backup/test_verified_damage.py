@@ -48,3 +48,28 @@ def test_verified_damage_stops_deletion_and_is_in_health_until_repaired(keep_ms)
                 assert await cluster.bucket.names("damage") == []
 
     cluster.run(story)
+
+
+def test_the_repository_alone_reveals_a_lost_newest_manifest():
+    cluster = SimulatedCluster(1, brokers=1)
+    repository = Repository(URL, cluster.bucket, None)
+
+    async def problems():
+        return (await verify(repository, 1, cluster.random, lambda _: None)).problems
+
+    @cluster.run
+    async def _():
+        async with AsyncAdmin(cluster.address, random=cluster.random) as admin:
+            await admin.create_topic("t")
+            await admin.start_backup(URL)
+            await asyncio.sleep(30)
+            await admin.stop_backup()
+            await asyncio.sleep(1)
+            assert await problems() == []
+            lost = (await cluster.bucket.names("manifests"))[-2:]
+            for name in reversed(lost):
+                del cluster.bucket.objects[name]
+                assert f"{name} is missing" in str(await problems())
+            await admin.start_backup(URL)
+            await asyncio.sleep(8)
+            assert await problems() == []

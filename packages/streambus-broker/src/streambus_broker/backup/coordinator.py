@@ -13,6 +13,7 @@ from copy import copy
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
+from streambus_broker.backup.backlog import WINDOW_S
 from streambus_broker.backup.expiry import BackupExpirer
 from streambus_broker.backup.fencing import WriterFence
 from streambus_broker.backup.format import HORIZONS, STANDING_EVERY, VOLUMES, manifest_name
@@ -127,6 +128,7 @@ class BackupCoordinator:
         self._leaders: dict[int, Leader] = {}
         self._state = self._restored_state = b""
         self._history_since_s = math.inf  # since when remote records have been unsaved
+        self._backlog_review_s = -math.inf  # when the next is due
         self._index = -1
         self._inexact_since_s: float | None = None  # since when restore points have been inexact
         self._url = ""
@@ -163,7 +165,7 @@ class BackupCoordinator:
 
     @property
     def history_records(self) -> int:
-        """The older records of tiered partitions that are still to be copied."""
+        """The older records that are still to be copied."""
         return sum(self.ledger.history_left().values()) if self.ledger else 0
 
     def _damage(self) -> dict[str, str]:
@@ -437,6 +439,7 @@ class BackupCoordinator:
         if backup.throttle_bytes_per_s >= 0:
             bytes_max = min(bytes_max, int(backup.throttle_bytes_per_s * self._run_interval_s))
         spans: dict[int, list[BackupSpan]] = {}
+        self._review_backlog(ledger, began_s)
         wanted = ledger.wanted_ranges()
         if ledger.history_left():
             self._history_since_s = min(self._history_since_s, began_s)
@@ -460,6 +463,7 @@ class BackupCoordinator:
             except FileExistsError:  # written by another controller, or by an unanswered attempt
                 self._reset()
                 return False
+            await repository.create_head(manifest)
             if self.ledger is ledger:
                 ledger.on_manifest_stored(manifest, digest)
                 self._cache_timestamps(ledger)
@@ -481,6 +485,17 @@ class BackupCoordinator:
         if has_changed and not is_behind:
             await asyncio.sleep(NOTE_S)  # for the first restore point in the new state
         return is_behind or has_changed
+
+    def _review_backlog(self, ledger: BackupState, now_s: float) -> None:
+        """Let new records pass a long backlog, until the first exact restore point."""
+        if ledger.exact_ms < 0 and now_s >= self._backlog_review_s and self._saves_tails():
+            self._backlog_review_s, node = now_s + WINDOW_S, self._node
+            topics = (
+                each
+                for each in node.state.topics.values()
+                if each.name == COORDINATION_TOPIC or node.settings.of_topic(each).compacts
+            )
+            ledger.review_backlog({e.partition_id for topic in topics for e in topic.partitions})
 
     def _track_history(self, ledger: BackupState, *, has_failed: bool) -> bool:
         """Start tails if remote reads are slow or fail; return whether tails began or all ended."""

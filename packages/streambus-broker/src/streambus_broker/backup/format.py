@@ -16,6 +16,7 @@ if TYPE_CHECKING:
 FORMAT_VERSION = 3
 """Version 2 adds compaction offsets, and 3 tails. A manifest has the lowest version that fits."""
 MANIFESTS = "manifests"
+HEADS = "heads"
 VOLUMES = "volumes"
 HORIZONS = "horizons"
 PASSES = "passes"
@@ -27,7 +28,7 @@ REPACKED = "repacked"
 
 
 def tail_of(partition_id: int) -> int:
-    """The id of a partition's *tail*: a copy of its local records, saved before its remote ones.
+    """The id of a partition's *tail*: a copy of its newer records, saved before its history.
 
     A tail may have gaps. It is obsolete once the partition's own saved records have passed it.
     """

@@ -13,7 +13,8 @@ Rules:
        that the backup may already contain.
     6. Restore points do not wait for records that are only in tiered storage. While those are
        copied, the partition's local records are saved as a tail (`format.tail_of`), and restore
-       points are inexact. Rules 2, 3 and 5 also apply to tails.
+       points are inexact. Rules 2, 3 and 5 also apply to tails. A new backup treats a long
+       local backlog in the same way (`backlog`).
     7. A partition whose leader can report no offsets without a failing tiered store is offline.
 """
 
@@ -23,6 +24,7 @@ from collections import deque
 from itertools import takewhile
 from typing import TYPE_CHECKING
 
+from streambus_broker.backup.backlog import Progress, wants_tails
 from streambus_broker.backup.format import (
     STANDING_EVERY,
     Checkpoint,
@@ -38,7 +40,7 @@ from streambus_broker.partitions.epochs import NO_EPOCH, LeaderEpochs
 from streambus_protocol import NamedTuple
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping
+    from collections.abc import Container, Iterable, Mapping
 
     from streambus_protocol import PartitionEnds, SavedObject, SavedPiece
 
@@ -97,6 +99,8 @@ class BackupState:
         self._local_starts: dict[int, int] = {}
         self._uncompared: set[int] = set()  # their leaders lack the epochs that rule 3 needs
         self._with_tails: set[int] = set()
+        self._backlog_ends: dict[int, int] = {}  # where a tail begins after a local backlog
+        self._reviewed: dict[int, tuple[int, int]] = {}  # the unsaved ranges at the last review
         self._drop_epochs: dict[int, int] = {}  # epoch of the last forced promotion, by partition
 
     # --- what is in the bucket -----------------------------------------------------------------
@@ -150,7 +154,8 @@ class BackupState:
         offset = max(self.saved.get(key, _UNSAVED).next_offset, end.start_offset)
         if is_tail(key):
             local_start = self._local_starts.get(abs(key), 0)
-            return max(offset, local_start, self._first_unsaved(abs(key), end))
+            backlog_end = self._backlog_ends.get(abs(key), 0)
+            return max(offset, local_start, backlog_end, self._first_unsaved(abs(key), end))
         return offset
 
     # --- reports from leaders --------------------------------------------------------------------
@@ -198,7 +203,9 @@ class BackupState:
             ).end_offset
             self._epoch_start_offsets[partition_id] = inherited
             self._local_starts[partition_id] = reported.local_start_offset
-            if not reported.local_start_offset:  # the leader's release may not know tails
+            if (backlog_end := self._backlog_ends.get(partition_id)) is not None:
+                self._backlog_ends[partition_id] = max(backlog_end, reported.log_start_offset)
+            elif not reported.local_start_offset:  # the leader's release may not know tails
                 if partition_id in self._with_tails:
                     self._with_tails.remove(partition_id)
                     self._drop_pending_below(tail_of(partition_id), end)
@@ -291,6 +298,8 @@ class BackupState:
                     self._forget_saved(key)
         ends = dict(self.ends)
         self._with_tails &= self.history_left().keys()
+        for partition_id in self._backlog_ends.keys() - self._with_tails:
+            self._end_backlog_tail(partition_id)
         for partition_id in sorted(self._with_tails):
             end = ends[tail_of(partition_id)] = PartitionOffsets(*ends[partition_id][:3])
             ends[partition_id] = end._replace(end_offset=self._first_unsaved(partition_id, end))
@@ -316,6 +325,8 @@ class BackupState:
         del self._epochs[partition_id], self._epoch_start_offsets[partition_id]
         end_offset = self.ends.pop(partition_id).end_offset
         self._local_starts.pop(partition_id)
+        self._backlog_ends.pop(partition_id, None)
+        self._reviewed.pop(partition_id, None)
         self._with_tails.discard(partition_id)
         for key in (partition_id, tail_of(partition_id)):
             self._drop_pending_below(key, end_offset)
@@ -346,9 +357,11 @@ class BackupState:
         }
 
     def history_left(self) -> dict[int, int]:
-        """Count the unsaved offsets that are only remote or in a tail, by partition."""
+        """Count the unsaved offsets that are only remote, or in or before a tail, by partition."""
         left = {}
-        for key in (key for key, start in self._local_starts.items() if start):
+        for key, start in self._local_starts.items():
+            if not (start or key in self._backlog_ends or tail_of(key) in self.saved):
+                continue
             end = self.ends[key]
             stop = min(end.end_offset, self._first_unsaved(tail_of(key), end))
             if (count := stop - self._first_unsaved(key, end)) > 0 or key in self._uncompared:
@@ -357,20 +370,54 @@ class BackupState:
 
     def start_tails(self) -> bool:
         """Stop waiting for the history that is left; return whether any tail is new."""
-        started = self.history_left().keys() - self._with_tails
+        started = {
+            key
+            for key in self.history_left().keys() - self._with_tails
+            if self._local_starts[key] or key in self._backlog_ends
+        }
         for key in started:
             self._with_tails.add(key)
             self._drop_pending_below(key, self.ends[key].end_offset)
         return bool(started)
 
+    def review_backlog(self, compacted: Container[int]) -> None:
+        """Start or end the tails after local backlogs; call it once per `backlog.WINDOW_S`.
+
+        The ``compacted`` partitions get none, because a gap could hide their tombstones.
+        """
+        before, self._reviewed = self._reviewed, {
+            key: (self._first_unsaved(key, end), end.end_offset)
+            for key, end in self.ends.items()
+            if key not in compacted
+        }  # fmt: skip
+        now = {key: each for key, each in self._reviewed.items() if key in before}
+        progress = Progress(
+            copied=sum(start - before[key][0] for key, (start, _) in now.items()),
+            appended=sum(end - before[key][1] for key, (_, end) in now.items()),
+            left=sum(end - start for start, end in now.values()),
+        )
+        wanted = now if wants_tails(progress, has_tails=bool(self._backlog_ends)) else {}
+        for key in self._backlog_ends.keys() - wanted.keys():
+            self._end_backlog_tail(key)
+        for key, (start, _) in wanted.items():
+            if start < before[key][1]:
+                self._backlog_ends.setdefault(key, before[key][1])
+        if self._backlog_ends:
+            self.start_tails()
+
+    def _end_backlog_tail(self, partition_id: int) -> None:
+        del self._backlog_ends[partition_id]
+        self._with_tails.discard(partition_id)
+        self._drop_pending_below(tail_of(partition_id), self.ends[partition_id].end_offset)
+
     def wanted_ranges(self) -> dict[int, tuple[int, int]]:
-        """The ranges to upload next, by the id of a tail or a partition; tails come first."""
+        """The ranges to upload next, by the id of a tail or a partition; history comes last."""
         tails = {
             tail_of(key): (start, end.end_offset)
             for key in sorted(self._with_tails)
             if (start := self._first_unsaved(tail_of(key), end := self.ends[key])) < end.end_offset
         }
-        unsaved = self.unsaved_ranges().items()
+        unsaved = sorted(self.unsaved_ranges().items(), key=lambda e: e[0] in self._backlog_ends)
         return tails | {key: span for key, span in unsaved if key not in self._uncompared}
 
     def _is_appendable(self, piece: SavedPiece) -> bool:

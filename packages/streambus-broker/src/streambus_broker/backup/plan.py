@@ -50,7 +50,7 @@ class MissingRecordsError(BrokerError):
 class PartitionPlan(NamedTuple):
     """A partition to restore, and its log's range at the restore point.
 
-    ``gaps`` are the ranges of offsets that were not yet copied from tiered storage.
+    ``gaps`` are the ranges of offsets that were not yet copied.
     """
 
     topic: str

@@ -180,7 +180,7 @@ class VerifyResult(NamedTuple):
         size_bytes: Their total size.
         problems: A message for each corrupt or missing object, or for a lack of restore points.
         history_records: The offsets that the newest restore point lacks, because they were not yet
-            copied from tiered storage.
+            copied.
         damaged: The expected digests of the first few damaged objects, by name. `VOLUMES` stands
             for any manifest or volume.
         last_ms: The newest restore point that was read; -1 for none.
@@ -282,6 +282,8 @@ async def verify(
     if found.is_damaged:
         damaged[VOLUMES] = b""
     problems = sorted([*found.defects, *failed.values()])
+    if not found.defects:
+        saved_ms = max(saved_ms, await _lost_head_ms(repository, found))
     if not found.defects and found.last_ms < saved_ms:
         problems.append(
             f"{manifest_name(found.next_number)} is missing: the backup ends at"
@@ -294,8 +296,19 @@ async def verify(
     )
 
 
+async def _lost_head_ms(repository: Repository, found: _Survey) -> int:
+    """The newest restore point of the lost manifests after the last one that was read, or -1.
+
+    A head is written after its manifest, so the heads of a running backup must be listed first.
+    """
+    heads = await repository.heads(found.next_number, _UNLISTED_MAX)
+    if not heads or await repository.manifest_numbers(found.next_number, 1):
+        return -1
+    return max(each.time_ms for each in heads)
+
+
 async def _has_unlisted_uploads(repository: Repository, found: _Survey) -> bool:
-    """Whether the newest manifests were lost, or never written; the store cannot tell which.
+    """Whether the newest manifests were lost, or never written; only heads can tell which.
 
     A round stores one object per broker before its manifest, so only a second one is evidence.
     """

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 
 from streambus_broker.backup.format import (
     DATA,
+    HEADS,
     MANIFESTS,
     VOLUMES,
     Manifest,
@@ -40,6 +41,7 @@ if TYPE_CHECKING:
 _THREAD_BYTES = 64 * 1024
 """Smaller objects are hashed inline, which is faster than using a thread."""
 _MANIFEST = re.compile(rf"{MANIFESTS}/([0-9]{{12}})")
+_HEAD = re.compile(rf"{HEADS}/[0-9]{{12}}-[0-9]{{14}}")
 
 
 class Repository:
@@ -297,6 +299,18 @@ class Repository:
             OSError: The store fails; the manifest may be there anyway.
         """
         return await self.create(manifest_name(manifest.number), encode_manifest(manifest))
+
+    async def create_head(self, manifest: Manifest) -> None:
+        """Note a stored manifest's newest restore point, so that `verify` can detect its loss."""
+        if manifest.moments:
+            head = ManifestPosition(manifest.number, manifest.moments[-1].time_ms)
+            with contextlib.suppress(OSError):  # a restore needs no head, and the next one follows
+                await self.create(head.name(HEADS), b"")
+
+    async def heads(self, first: int, limit: int) -> list[ManifestPosition]:
+        """List up to ``limit`` heads from a manifest's number on; raises OSError."""
+        names = await self.store.names(HEADS, f"{HEADS}/{first:012}", limit)
+        return [ManifestPosition.of(name) for name in names if _HEAD.fullmatch(name)]
 
 
 def opener(

@@ -24,6 +24,7 @@ from itertools import groupby
 from typing import TYPE_CHECKING
 
 from streambus_broker.backup.format import (
+    HEADS,
     HORIZONS,
     PASSES,
     REPACKED,
@@ -104,6 +105,8 @@ async def merge_into_volumes(repository: Repository) -> None:
             names = [manifest_name(each) for each in merged]
             if len(await delete_each(repository.store, names)) > 1:
                 return  # an append-only store keeps these duplicates
+        heads = await repository.heads(0, _DELETIONS_PER_ROUND) if old else []
+        await delete_each(repository.store, [e.name(HEADS) for e in heads if e.number < stop])
 
 
 async def _check_merged(repository: Repository, volume: ManifestPosition, number: int) -> None:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import struct
+from collections import Counter
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -310,8 +311,11 @@ class Uploader:
         partitions in each object, and imports them at the same time.
         """
         pieces: list[SavedPiece] = []
-        backlog = sum(span.stop_offset - span.start_offset for span, _ in led)
+        backlogs = Counter[bool]()  # tails share the whole space, and leave the rest to the others
+        for span, _ in led:
+            backlogs[is_tail(span.partition_id)] += span.stop_offset - span.start_offset
         for span, replica in led:
+            backlog = backlogs[is_tail(span.partition_id)]
             position, leading, log = builder.size_bytes, replica.leading, replica.stored.log
             share = bytes_max * (span.stop_offset - span.start_offset) // max(1, backlog)
             limit = min(bytes_max, position + max(share, _SHARE_BYTES_MIN))

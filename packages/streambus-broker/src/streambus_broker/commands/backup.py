@@ -134,7 +134,7 @@ def show_status(found: BackupStatus, output: Output) -> None:
         cause = "they lack history" if found.history_records else "a partition is offline or stuck"
         typer.echo(f"warning   newer restore points need `restore --inexact`: {cause}")
     if found.history_records:
-        typer.echo(f"history   {found.history_records} records left to copy from tiered storage")
+        typer.echo(f"history   {found.history_records} records left to copy")
     for label, time_ms in (("verified", found.verified_ms), ("rehearsed", found.restored_ms)):
         typer.echo(f"{label:9} {'nothing yet' if time_ms is None else _with_age(time_ms)}")
     if found.restored_ms is not None:
@@ -214,7 +214,7 @@ def verify_backup(
             err=True,
         )
     if found.history_records:
-        lacking = f"{found.history_records} older records are not yet copied from tiered storage"
+        lacking = f"{found.history_records} older records are not yet copied"
         typer.echo(f"streambus backup: warning: {lacking}; keep any previous backup", err=True)
     typer.echo(f"{found.objects} objects, {found.size_bytes / 1024**2:.1f} MiB: all intact")
 

@@ -39,9 +39,7 @@ _HEAP_BYTES = 31 * 1024 * 1024
 _INEXACT_REASON = (
     "a partition was offline or stuck, and may lack its last records or part of a transaction"
 )
-_HISTORY_REASON = (
-    "{count} older offsets were not yet copied from tiered storage, so a transaction may be partial"
-)
+_HISTORY_REASON = "{count} older offsets were not yet copied, so a transaction may be partial"
 _FALLBACK_NOTE = "note     the last seconds are inexact, and left out; --inexact keeps them"
 
 

@@ -36,7 +36,7 @@ class BackupStatus:
         is_exact: whether the newest restore point holds no partial transaction. False while a
             partition is offline or stuck. None without a restore point, or if the controller's
             release does not report it.
-        history_records: the older records of tiered partitions that are still to be copied. Until
+        history_records: the older records that are still to be copied. Until
             it is 0, restore points hold the newer records, and are inexact.
     """
 

@@ -242,7 +242,7 @@ KINDS = {
         is_warning=True,
     ),
     "backup_incomplete": Kind(
-        "the backup has {detail} older records left to copy from tiered storage",
+        "the backup has {detail} older records left to copy",
         "Keep any previous backup until `streambus backup status` shows no history. New records"
         " are saved first.",
         is_warning=True,

@@ -60,6 +60,6 @@ def backup_metrics(broker: BrokerView) -> Iterator[Metric]:
         )
         yield GaugeMetricFamily(
             "streambus_backup_history_records",
-            "Older records that are still to be copied from tiered storage.",
+            "Older records that are still to be copied.",
             value=backup_coordinator.history_records,
         )
