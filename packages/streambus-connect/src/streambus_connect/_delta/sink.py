@@ -78,6 +78,11 @@ class DeltaSink(LakeSink, TableSink):
                 raise InvalidRecordError(f"a constraint of the table fails: {found[0]}") from None
             raise outage(table.store, error) from None
 
+    def check_settings(self) -> None:
+        """Validate the path and the storage options."""
+        store = self._open(self.settings.path.format(topic="topic"))
+        Table(store, self.context.name, self.settings.partition_by)
+
     def positions(self, partitions: list[TopicPartition]) -> Positions:
         """Read the tables' application transactions."""
         found: dict[TopicPartition, Position | None] = {}

@@ -89,6 +89,10 @@ class FilesSink(LakeSink):
         name = "schema" if partition is None else f"{self.context.name}-{partition}"
         return Log(self._store, f"{STATE}/{self._template.format(topic=topic)}/{name}")
 
+    def check_settings(self) -> None:
+        """Validate the storage options."""
+        self._open(self._root)
+
     def positions(self, partitions: list[TopicPartition]) -> Positions:
         """Read each partition's newest commit."""
         values = {where: self._log(*where).head.value for where in partitions}
