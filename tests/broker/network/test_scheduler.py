@@ -18,8 +18,8 @@ class Loop:
     """An event loop that runs one iteration at a time."""
 
     def __init__(self):
-        self.now_s, self.ready = 100.0, []
-        self.scheduler = FairScheduler(self, lambda: self.now_s)
+        self.now_s, self.paused_s, self.ready = 100.0, 0, []
+        self.scheduler = FairScheduler(self, lambda: self.now_s, lambda: self.now_s - self.paused_s)
 
     def call_soon(self, callback):
         self.ready.append(callback)
@@ -105,20 +105,21 @@ def test_a_light_flow_overtakes_heavy_ones_even_after_a_pause(loop, cost_s):
     for _ in range(100):
         loop.flood(cost_s)
     loop.run(5)
-    loop.latency_s(quiet, 0.5)  # the process was descheduled
+    loop.request(quiet, 0.5, lambda: setattr(loop, "paused_s", 0.5))  # it was descheduled
     for _ in range(100):
         assert loop.run(0.02) < HEAVY_ROUND_S + 2 * TURN_S + cost_s
         assert loop.latency_s(quiet) < 0.001
 
 
-def test_a_quiet_flow_overtakes_a_burst_that_still_has_credit(loop):
+@pytest.mark.parametrize("cost_s", [0.003, 0.012])
+def test_a_quiet_flow_overtakes_a_burst_that_still_has_credit(loop, cost_s):
     quiet = Flow()
     for _ in range(20):
         loop.latency_s(quiet)
         loop.run(0.02)
     for _ in range(100):
-        loop.flood(0.003)
-    loop.run(0.31)  # their first turns show their cost
+        loop.flood(cost_s)
+    loop.run(200 * cost_s)  # their first turns show their cost
     for _ in range(100):
         assert loop.latency_s(quiet) < 0.001
         loop.run(0.02)
@@ -185,7 +186,7 @@ def test_a_producer_does_not_pay_for_the_fetch_that_it_wakes(loop):
 def test_tasks_take_turns_and_pay_for_their_steps():
     async def main():
         now_s, lengths_s = 1.0, []
-        scheduler = FairScheduler(asyncio.get_running_loop(), lambda: now_s)
+        scheduler = FairScheduler(asyncio.get_running_loop(), lambda: now_s, lambda: now_s)
 
         async def handle():
             nonlocal now_s

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from streambus_broker.network.scheduler import FairScheduler
 
 CONCURRENT_MAX = 20
-HANDSHAKE_S = 0.001_4
+HANDSHAKE_S = 0.001_7
 """The time that a round reserves for a handshake, which the TLS transport runs unmeasured."""
 _SLOT_TIMEOUT_S = 0.2
 """The longest time for which a TLS handshake counts against the concurrency limit.

@@ -23,6 +23,7 @@ import types
 from functools import partial
 from heapq import heappop, heappush
 from itertools import count
+from time import thread_time
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from streambus_broker.network.load import WaitClock
@@ -36,7 +37,7 @@ _ResultT = TypeVar("_ResultT")
 TURN_S = 0.002
 LIGHT_ROUND_S = 0.005
 """The time of all light flows in a loop iteration; more after a long step of a heavy flow."""
-HEAVY_ROUND_S = 0.004
+HEAVY_ROUND_S = 0.005
 """The time of all heavy flows in a loop iteration. Less would cost throughput, by more syncs."""
 _EXEMPT_TURN_S = 0.010
 _CREDIT_S_MAX = 4 * TURN_S
@@ -56,7 +57,7 @@ class Flow:
         used_s: The time that it has used since the last `take_used_s`.
         task_s: The time that its tasks have used since its last turn. The next turn probably starts
             similar tasks, so that turn's round reserves this time.
-        turn_s: The moving average of the length of its turns.
+        turn_s: The moving average of the cost of its turns, with their tasks.
         idle_since_s: When it last ran.
         is_exempt: Whether it runs without queueing.
         waiting: The callbacks that wait for a turn, oldest first.
@@ -81,11 +82,12 @@ class Flow:
         used_s, self.used_s = self.used_s, 0.0
         return used_s
 
-    def pay(self, took_s: float, now_s: float, *, as_light: bool) -> None:
-        """Pay for some work. One pause of the process must not make a light flow heavy."""
+    def pay(self, took_s: float, now_s: float) -> None:
+        """Pay for some work."""
         self.used_s += took_s
+        self.turn_s += took_s / 2  # each new turn halves the average
         self.idle_since_s = now_s
-        credit_s = self.credit_s - (TURN_S if as_light and took_s > TURN_S else took_s)
+        credit_s = self.credit_s - took_s
         self.credit_s = credit_s if credit_s > -_DEBT_S_MAX else -_DEBT_S_MAX
 
 
@@ -106,16 +108,24 @@ class FairScheduler:
     Args:
         loop: The event loop.
         steady_s: A clock that advances even while the event loop is blocked.
+        cpu_s: The CPU time of the loop's thread; it affects only steps longer than a turn.
 
     Attributes:
         after_turn: Called after each turn that had to wait.
         saturation: Runs while any flow waits for a turn, on the clock of ``steady_s``.
     """
 
-    def __init__(self, loop: asyncio.AbstractEventLoop, steady_s: Callable[[], float]) -> None:
+    def __init__(
+        self,
+        loop: asyncio.AbstractEventLoop,
+        steady_s: Callable[[], float],
+        cpu_s: Callable[[], float] = thread_time,
+    ) -> None:
         self.steady_s = steady_s
         self.after_turn: Callable[[], None] = lambda: None
         self._loop = loop
+        self._cpu_s = cpu_s
+        self._cpu_mark_s = self._marked_at_s = 0.0
         self._light, self._heavy = _Class(LIGHT_ROUND_S), _Class(HEAVY_ROUND_S)
         self._exempt = _Class(0.0)
         self._turns: list[tuple[Flow, _Class, float]] = []  # nested, each with its deadline
@@ -152,16 +162,13 @@ class FairScheduler:
             chosen, deadline_s = self._light if credit_s > 0 else self._heavy, now_s + TURN_S
             if chosen.queue or chosen.spent_s >= chosen.limit_s:
                 return None
-        self._paid_until_s = now_s
-        turns.append((flow, chosen, deadline_s))
+        self._start_turn(flow, chosen, now_s, deadline_s)
         return deadline_s
 
     def end(self) -> None:
         """End the innermost turn."""
-        self._pay(now_s := self.steady_s())
-        flow, _, deadline_s = self._turns.pop()
-        took_s = TURN_S - (deadline_s - now_s) if now_s < deadline_s else TURN_S
-        flow.turn_s += (took_s - flow.turn_s) / 2
+        self._pay(self.steady_s())
+        self._turns.pop()
 
     def defer(self, flow: Flow, work: Callable[[], None]) -> None:
         """Call ``work`` in a later turn of a flow, after the flow's earlier callbacks."""
@@ -194,20 +201,33 @@ class FairScheduler:
         if not flow.is_exempt:
             flow.task_s += took_s
             self._spend(self._light if flow.is_light else self._heavy, took_s)
-            flow.pay(took_s, self.steady_s(), as_light=flow.is_light)
+            flow.pay(self._without_pauses(took_s) if flow.is_light else took_s, self.steady_s())
 
     def charged(self, flow: Flow, work: Awaitable[_ResultT]) -> Awaitable[_ResultT]:
         """Wrap a task's work, so that a flow pays for the time that it runs."""
         return time_steps(work, self.steady_s, partial(self.charge, flow))
+
+    def _start_turn(self, flow: Flow, chosen: _Class, now_s: float, deadline_s: float) -> None:
+        if now_s > self._marked_at_s + TURN_S / 2:  # the CPU clock needs a system call
+            self._cpu_mark_s, self._marked_at_s = self._cpu_s(), now_s
+        flow.turn_s /= 2
+        self._paid_until_s = now_s
+        self._turns.append((flow, chosen, deadline_s))
+
+    def _without_pauses(self, took_s: float) -> float:
+        """Discount a wait for the CPU or the interpreter lock, which must not make a flow heavy."""
+        if took_s <= TURN_S:
+            return took_s
+        return min(took_s, max(self._cpu_s() - self._cpu_mark_s, TURN_S / 2))
 
     def _pay(self, now_s: float) -> None:
         """Charge the innermost turn for the time until now."""
         flow, chosen, _ = self._turns[-1]
         took_s, self._paid_until_s = now_s - self._paid_until_s, now_s
         if chosen is not self._exempt:
-            flow.pay(took_s, now_s, as_light=chosen is self._light)
+            flow.pay(self._without_pauses(took_s) if chosen is self._light else took_s, now_s)
             if flow.task_s:
-                took_s, flow.task_s = took_s + min(flow.task_s, TURN_S), 0.0
+                took_s, flow.task_s = took_s + min(flow.task_s, HEAVY_ROUND_S), 0.0
             self._spend(chosen, took_s)
 
     def _spend(self, chosen: _Class, took_s: float) -> None:
@@ -221,7 +241,7 @@ class FairScheduler:
         if flow.is_light:
             # It is due after a few rounds of its equals, so cheaper flows cannot starve it.
             length = _OVERTAKING_ROUNDS * len(self._light.queue)
-            due_s = now_s + length * min(flow.turn_s + flow.task_s, TURN_S)
+            due_s = now_s + length * min(flow.turn_s, _DEBT_S_MAX)
             heappush(self._light.queue, (due_s, next(self._arrivals), flow))
         else:
             heappush(self._heavy.queue, (0.0, next(self._arrivals), flow))
@@ -258,8 +278,8 @@ class FairScheduler:
             if not flow.is_light:
                 self._enqueue(flow)
                 return
-        self._paid_until_s = self.steady_s()
-        self._turns.append((flow, chosen, self._paid_until_s + TURN_S))
+        now_s = self.steady_s()
+        self._start_turn(flow, chosen, now_s, now_s + TURN_S)
         try:
             flow.waiting[0]()  # it stays listed meanwhile, so that `defer` does not queue the flow
         finally:
