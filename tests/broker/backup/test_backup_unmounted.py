@@ -57,6 +57,8 @@ def test_verify_learns_from_the_cluster_that_the_newest_manifests_are_lost(tmp_p
         saved(broker)
         for each in set((tmp_path / "manifests").glob("[0-9]" * 12)) - kept:
             each.unlink()
+        for each in (tmp_path / "heads").iterdir():  # they would reveal the loss too
+            each.unlink(missing_ok=True)
         done = streambus("backup", "verify", address=broker.address)
     assert done.returncode == 8
     assert f"{manifest_name(len(kept))} is missing" in done.stderr.decode()
