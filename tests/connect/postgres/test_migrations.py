@@ -8,6 +8,8 @@ import pytest
 from streambus_connect._failure_points import intercepted
 from streambus_connect.errors import OutageError
 from tests.connect import commands
+from tests.connect.conftest import Database
+from tests.connect.postgres import samples
 
 _COLUMNS = """
     select attname, regexp_replace(format_type(atttypid, atttypmod), '^copy.', ''), attnotnull,
@@ -148,3 +150,21 @@ def test_sequences_continue_after_those_of_the_source(followed):
     pipeline.records("shop.public.t", 3)
     assert advance(file, code=7) == [(-13, -13), (2, 2), (5, 5)]
     assert "not a sql sink" in commands.connect(pipeline, "sequences", file, "shop", code=2)
+
+
+def test_ordinary_role_copies_all_types_after_the_remedies_of_check(followed, postgres):
+    values = [x for x in (*samples.COMMON, *samples.LOSSY, *samples.OTHER) if x[0] != "regtype"]
+    followed.sql(f"{samples.create(values)}; {samples.insert(values)}")
+    target = Database(postgres.create_database())
+    target.execute("create role follower login; create type pair as (a int, b text)")
+    followed.settings["copy"]["url"] = target.url.replace("postgres@", "follower@")
+    for each in commands.rows(followed.pipeline, "check", followed.file("copy"), code=8):
+        if str(each["remedy"]).endswith(";"):
+            target.execute(each["remedy"])
+    followed.start()
+    sink = followed.running["copy"]
+    target.execute(
+        sink.wait(lambda: [x for x in sink.status.tables if x.phase == "paused"])[0].remedy
+    )
+    sink.wait_for_records(1)
+    assert target.execute("select t::text from copy.t") == followed.sql("select t::text from t")

@@ -77,6 +77,19 @@ def test_former_owner_second_topic_and_lost_table_are_refused(target):
         migrate(target, ID, V)
 
 
+def test_ignored_field_appears_neither_by_a_rename_nor_without_values(target):
+    target.open(mode="cdc", follow_migrations=True, exclude_fields=("card",))
+    migrate(target, ID, V, SourceColumn(3, "card", V.type))
+    renamed = SourceColumn(3, "pan", V.type)
+    with pytest.raises(MigrationError, match="is now pan"):
+        migrate(target, ID, V, renamed, is_replaced=True)
+    target.open(mode="cdc", follow_migrations=True)
+    with pytest.raises(MigrationError, match="lack pan"):
+        migrate(target, ID, V, renamed)
+    migrate(target, ID, V, renamed, is_replaced=True)
+    assert target.rows() == [(1, 1.5, None)]
+
+
 def test_expression_stays_within_its_column():
     assert is_one_expression("""("a)" || 'it''s; (\\'::text)""")
     assert not any(map(is_one_expression, ["1), (2", "(1", "1 --", "$$", "E'\\''", "1; 2"]))

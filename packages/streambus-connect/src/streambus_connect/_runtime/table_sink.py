@@ -195,6 +195,8 @@ class TableAttempt(OrderedAttempt):
         migrates = self._sink.follows_migrations and topic in self._sink.definitions
         if migrates and marker.is_due and marker.phase != "copying":
             step = "wait"  # the records before the snapshot may not fit the definition
+        elif migrates and step == "report" and self._sink.definitions[topic].fate:
+            step = "continue"  # no snapshot of the table can follow, and `migrate` reports that
         if step == "report" and coverage.is_durable:
             reason: Missed = "truncate" if keeps_rows else "snapshot"
             coverage.on_snapshot_missed(positions, marker.time_ms, reason)

@@ -26,8 +26,10 @@ SELECT array(SELECT enumlabel::text FROM pg_enum WHERE enumtypid = t.oid ORDER B
 FROM pg_type t WHERE oid = to_regtype($1) AND typtype = 'e'
 """
 _ENUM_OF = """
-SELECT e.oid::regtype::text FROM pg_type t JOIN pg_type e ON e.oid IN (t.oid, t.typelem)
-WHERE t.oid = to_regtype($1) AND e.typtype = 'e'
+WITH RECURSIVE inner_type (oid) AS (
+    SELECT to_regtype($1)::oid
+    UNION SELECT greatest(typbasetype, typelem) FROM inner_type JOIN pg_type USING (oid))
+SELECT oid::regtype::text FROM inner_type JOIN pg_type USING (oid) WHERE typtype = 'e'
 """
 _QUOTED = re.compile(r"""(?<![Ee&])'[^']*'|"[^"]*\"""")
 
@@ -51,7 +53,7 @@ def label_additions(stored: Sequence[str], wanted: Sequence[str]) -> Iterator[st
 
 
 def enum_of(database: Database, declared: str) -> str | None:
-    """The enum that a type is, or is an array of."""
+    """The enum within a type's domains and arrays, if there is one."""
     found: str | None = database.value(_ENUM_OF, declared)
     return found
 

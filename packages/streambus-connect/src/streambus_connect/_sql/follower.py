@@ -89,7 +89,7 @@ class Follower:
             found = sink.definitions.items()
             former = [x for x, y in found if (sink.source_tables[x].name, y.oid, y.fate) == same]
             migration.create(definition, former)
-        migration.follow(definition, is_replaced=is_replaced)
+        migration.follow(sink.definitions[topic], is_replaced=is_replaced)
         return None
 
     def owned(self, ownership: Ownership, table: Table, topic: str) -> Owned | None:

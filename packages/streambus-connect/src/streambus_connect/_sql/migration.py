@@ -160,15 +160,19 @@ class Migration:
         self._ownership.put(self._name, replace(owned, topic=self._topic))
         return True
 
-    def follow(self, new: TableDefinition, *, is_replaced: bool) -> None:
+    def follow(self, whole: TableDefinition, *, is_replaced: bool) -> None:
         """Alter the table. In a table that it has not seen, the sink adopts columns by name."""
         name, self._is_replaced = self._name, is_replaced
+        new = written_part(self._settings, whole)
         owned = self._ownership.get(name) or Owned(self._topic, new, is_created=False)
         if owned.topic != self._topic or OFFSETS_COLUMNS.issubset(self._table.columns):
             other = "holds positions" if owned.topic == self._topic else f"follows {owned.topic}"
             remedy = 'set table = "{schema}.{table}", or give the topic its own table in tables'
             raise self._error(f"{name} {other}, so it cannot follow {self._topic}", remedy)
         old, before = owned.definition, predecessors(owned.definition, new)
+        for column in new.columns if old.oid == new.oid else ():
+            if column.number in owned.ignored:
+                self._require_wanted(owned.ignored[column.number], column.name, new.key)
         is_rekeyed = {before[x].name if x in before else None for x in new.key} != set(old.key)
         if is_rekeyed and old.key and set(self._table.primary_key) == set(old.key):
             self._alter(f"DROP CONSTRAINT {quoted([self._database.value(_PRIMARY_KEY, name)])}")
@@ -184,10 +188,20 @@ class Migration:
         if new.key and self._table.is_plain and not self._table.indexes_on(new.key):
             kind = "UNIQUE" if self._table.primary_key else "PRIMARY KEY"
             self._alter(f"ADD {kind} ({quoted(new.key)})")
-        owned = replace(owned, definition=new)
+        ignored = {x.number: x.name for x in whole.columns if x not in new.columns}
+        owned = replace(owned, definition=new, ignored=ignored)
         set_not_null(self._database, name, unconstrained(self._table, owned))
         count = self._database.value(f"SELECT count(*) FROM {name}") if is_replaced else None
         self._ownership.put(name, owned, count)
+
+    def _require_wanted(self, old: str, new: str, key: tuple[str, ...]) -> None:
+        """A column that was ignored must not appear through a rename, or without its values."""
+        if not (self._settings.writes(old) or new in key):
+            remedy = f"treat {old} and {new} alike in fields and exclude_fields"
+            raise self._error(f"the ignored field {old} of {self._topic} is now {new}", remedy)
+        if not self._is_replaced and self._database.value(f"SELECT 1 FROM {self._name} LIMIT 1"):
+            problem = f"the rows of {self._name} lack {new}, which was ignored so far"
+            raise self._error(problem, "ignore it again, or request a snapshot at the source")
 
     def _type(self, column: SourceColumn) -> str:
         kind = column.type

@@ -28,11 +28,13 @@ class Owned(msgspec.Struct, frozen=True):
         topic: The topic that the table follows.
         definition: The source's definition that the table has. Other columns are not the sink's.
         is_created: Whether the sink has created the table, and may drop it.
+        ignored: The names of the source's columns that the settings omit, by their numbers.
     """
 
     topic: str
     definition: TableDefinition
     is_created: bool
+    ignored: dict[int, str] = msgspec.field(default_factory=dict)
     version: Literal[1] = 1
 
 
