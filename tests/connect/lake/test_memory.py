@@ -18,6 +18,7 @@ WIDE = {f"f{each}": each for each in range(1000)}
     [
         [{f"sku{each}": {"n": 1}} for each in range(300)],
         [[{f"sku{each}": 1} for each in range(300)]],
+        [{f"x{each % 30}": {f"y{each}": 1}} for each in range(600)],
         [dict.fromkeys("abcdef", WIDE)],
     ],
 )

@@ -1,5 +1,7 @@
 """A Delta table follows the migrations of its source."""
 
+from functools import cache
+
 import pyarrow as pa
 import pytest
 from deltalake import DeltaTable, write_deltalake
@@ -32,6 +34,8 @@ def test_table_equals_postgres_after_each_migration(pipeline, database, tmp_path
     )
     pipeline.start(pipeline.source(type="postgres", url=database.url, tables=["public.t"]))
     running = pipeline.start(lake.file)
+    topic = "in.public.t"
+    copied = cache(lambda _commits: lake.rows(topic))
     for statement in (
         "select",
         "alter table t add at timestamp; update t set at = now()",
@@ -56,7 +60,9 @@ def test_table_equals_postgres_after_each_migration(pipeline, database, tmp_path
             name for [name] in database.execute(f"{query} and not attisdropped order by attnum")
         ]
         rows = [dict(zip(names, x, strict=True)) for x in database.execute("table t order by id")]
-        running.wait(lambda rows=rows: lake.rows("in.public.t") == rows)
+        running.wait(
+            lambda rows=rows: copied(len(list(lake.root.glob("*/_delta_log/*.json")))) == rows
+        )
     running.wait(lambda: running.status.is_healthy)
 
 

@@ -37,8 +37,8 @@ if TYPE_CHECKING:
 
 _REFERENCE = re.compile(r"\$(\$?)\{([^}]*)\}")
 _LIBRARIES = {
-    "delta": "'deltalake>=1.7,<2' 'obstore>=0.8,<1' 'pyarrow>=21'",
-    "files": "'obstore>=0.8,<1' 'pyarrow>=21'",
+    "delta": "'deltalake>=1.7,<2' 'obstore>=0.8,<1' 'protobuf>=5.26' 'pyarrow>=21'",
+    "files": "'obstore>=0.8,<1' 'protobuf>=5.26' 'pyarrow>=21'",
     "http": "'urllib3>=2.2,<3'",
     "postgres": "'psycopg[binary]>=3.3,<4'",
     "schedule": "'cronsim>=2.7,<3' 'tzdata>=2024.1'",

@@ -23,6 +23,7 @@ if TYPE_CHECKING:
 _VALUES_MAX = 2_000_000
 """A decoded value takes about 100 bytes, and a merge decodes all its changes at once."""
 _ENVELOPE_VALUES = 20
+_SAMPLE_STEP, _SAMPLED_BYTES_MAX = 17, 4096
 
 
 def is_generated(field: Any) -> bool:
@@ -42,7 +43,10 @@ def _value_count(payload: bytes) -> int:
 def limit_values(batches: list[RecordColumns]) -> None:
     """Have the runtime split a write whose decoded changes would take too much memory."""
     payloads = [value for each in batches for value in each.values if value]
-    if payloads[1:] and sum(map(_value_count, payloads)) > _VALUES_MAX:
+    large = (each for each in payloads if len(each) > _SAMPLED_BYTES_MAX)
+    sampled = (each for each in payloads[::_SAMPLE_STEP] if len(each) <= _SAMPLED_BYTES_MAX)
+    count = sum(map(_value_count, large)) + _SAMPLE_STEP * sum(map(_value_count, sampled))
+    if payloads[1:] and count > _VALUES_MAX:
         raise InvalidRecordError("the changes have too many values for one commit")
 
 

@@ -46,16 +46,17 @@ from streambus_connect._lake.scalars import (
     scalar_array,
     source_of,
 )
+from streambus_connect._rows.changes import Row, to_json
 from streambus_connect._rows.reader import MALFORMED
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Mapping
 
-    from streambus_connect._rows.changes import Row
-
 _NAMES_MAX = 2000
 _SPARSE_NAMES_MAX, _SPARSE_RATIO = 200, 10
 """An object's names are data if they are more than 200, and a value has under a tenth of them."""
+_SPARSE_FIELDS_MAX = 500
+"""The same limit for all levels together, if a value has under a hundredth of the names."""
 _ARRAY_CELLS = 64
 """The fixed size of an array, in cells of 8 bytes."""
 _UNKNOWN, _HUGE = pa.null(), pa.decimal128(38, 0)
@@ -129,13 +130,17 @@ class Converter:
         if self.cells > self._cells_max:
             raise CellLimitError
 
+    def _nulls(self, length: int, kind: Any) -> Any:
+        inner = [each.nullable for _, each in walk(kind)]
+        self.reserve(length, 1 + len(inner))
+        return pa.nulls(length, kind) if all(inner) else pa.array([None] * length, kind)
+
     def array(self, values: list[Any], kind: Any, path: FieldPath, *, widens: bool = False) -> Any:
         """Build an array of the type ``kind``, extended by the values' new fields."""
-        self.reserve(len(values))
         classes: set[type] = set(map(type, values)) - {NoneType}
         if not classes:
-            self.reserve(len(values), sum(1 for _ in walk(kind)))
-            return pa.array(values, kind)
+            return self._nulls(len(values), kind)
+        self.reserve(len(values))
         if len(path) > DEPTH_MAX:
             raise MisfitError(path[:1], "is nested too deeply", "json")
         if kind == _UNKNOWN:
@@ -190,6 +195,9 @@ class Converter:
             field = marked(field.name, _settled(field.type, values), Mark.INFERRED)
         try:
             array = self.array(encoded(values, field), field.type, path, widens=mark is not None)
+            is_new = mark is not None and len(path) == 1 and path not in self._rules.stored
+            if is_new and _is_sparse(array, values):
+                raise _ShapeError(path, "has names that are data", "json")
         except MisfitError as error:
             if not self._becomes_text(field, path, error):
                 raise
@@ -220,7 +228,8 @@ class Converter:
     def _struct(self, rows: list[Row], mask: Any, kind: Any, path: FieldPath) -> Any:
         fields = {each.name.lower(): each for each in kind}
         targets = {source_of(each): each.name for each in fields.values()}  # the last one counts
-        if new := set().union(*rows).difference(targets):
+        present: set[str] = set().union(*rows)
+        if new := present.difference(targets):
             names = {n: n for row in rows for n in row if n in new and row[n] is not None}
             self._count_fields(len(names), len(fields) + len(names), rows, path)
             for name in names:
@@ -235,11 +244,15 @@ class Converter:
             targets |= names
         if not fields:
             return pa.array([{}] * len(rows), kind)
-        columns, sources = [], {target: source for source, target in targets.items()}
-        for each in fields.values():
-            values = list(map(dict.get, rows, repeat(sources.get(each.name))))
-            columns.append(self.column(values, each, (*path, source_of(each)), mask.true_count))
-        widened, arrays = zip(*columns, strict=True)
+        columns, sources = {}, {targets[name]: name for name in present & targets.keys()}
+        for key, each in fields.items():
+            if (source := sources.get(each.name)) is not None or not each.nullable:
+                values = list(map(dict.get, rows, repeat(source)))
+                columns[key] = self.column(values, each, (*path, source_of(each)), mask.true_count)
+        pairs = [
+            columns.get(key) or (x, self._nulls(len(rows), x.type)) for key, x in fields.items()
+        ]
+        widened, arrays = zip(*pairs, strict=True)
         return pa.StructArray.from_arrays(arrays, fields=widened, mask=mask)
 
     def _count_fields(self, added: int, width: int, rows: list[Row], path: FieldPath) -> None:
@@ -259,6 +272,14 @@ class Converter:
         if width > _NAMES_MAX or self._field_count > FIELDS_MAX:
             problem = f"exceeds the limit of {_NAMES_MAX} fields, or {FIELDS_MAX} at all levels"
             raise _WidthError(path[:1] or ("*",), problem, "json" if path else "")
+
+
+def _is_sparse(array: Any, values: list[Any]) -> bool:
+    """Whether names are data on several levels, of which none has too many by itself."""
+    if (width := sum(1 for _ in walk(array.type))) <= _SPARSE_FIELDS_MAX:
+        return False
+    name_count = to_json(values).count(b'":')
+    return bool(width * (len(array) - array.null_count) > _SPARSE_RATIO**2 * name_count)
 
 
 def _reveals_type(value: Any) -> bool:

@@ -88,7 +88,7 @@ class LakeSink(Sink):
     def __init__(self, settings: LakeSettings, context: Context) -> None:
         super().__init__(settings, context)
         self._reader = RowReader(context.admin)
-        self._schemas, self._unwraps = WriterSchemas(context.admin), settings.unwrap
+        self._schemas, self._unwraps = WriterSchemas(context), settings.unwrap
         declared = [declared_field(*each) for each in settings.columns.items()]
         declared += [pa.field(f"_{each}", _METADATA[each][0]) for each in settings.metadata]
         self._declared = {each.name.lower().replace("[].", "."): each for each in declared}

@@ -19,7 +19,8 @@ from streambus_connect._rows.reader import MALFORMED, from_json
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from streambus_client import Admin, RecordColumns
+    from streambus_client import RecordColumns
+    from streambus_connect._plugin import Context
 
 _PREFIX_BYTES, _INDEX_BYTES_MAX = 5, 64
 _members = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
@@ -50,8 +51,8 @@ def _inline_type(schema: bytes) -> Any:
 class WriterSchemas:
     """Caches the column types of schemas. `RowReader` refuses the records that are invalid."""
 
-    def __init__(self, admin: Admin) -> None:
-        self._admin = admin
+    def __init__(self, context: Context) -> None:
+        self._admin, self._warn = context.admin, context.warn
         self._documents = lru_cache(maxsize=256)(self._fetch)
         self._registered_type = lru_cache(maxsize=256)(self._translate)
 
@@ -107,7 +108,10 @@ class WriterSchemas:
         kind, texts = self._documents(schema_id)
         with suppress(*MALFORMED):  # inference handles a schema of an unexpected form
             if kind == "PROTOBUF":
-                return Protobuf(map(b64decode, texts)).message_type(indexes)
+                with suppress(ImportError):  # an installation may have the extras of release 0.8
+                    return Protobuf(map(b64decode, texts)).message_type(indexes)
+                self._warn("Protobuf's types are inferred from values; install 'protobuf>=5.26'")
+                return None
             if kind == "JSON":
                 return JsonSchema(root := from_json(texts[-1])).type_of(root)
             avro = Avro(list(map(from_json, texts)))

@@ -51,6 +51,13 @@ _S3_FORMATS = {
     "io.confluent.connect.s3.format.parquet.ParquetFormat": "parquet",
     "io.confluent.connect.s3.format.bytearray.ByteArrayFormat": "lines",
 }
+_S3_TYPES = {
+    "parquet": (
+        "; integers become long, floats double, times of day text, and unions JSON text;"
+        " timestamps count microseconds, and every column is optional"
+    ),
+    "jsonl": "; the decimals, dates and times of a schema become text",
+}
 _DATE_FOLDERS = {
     "DailyPartitioner": "year=%Y/month=%m/day=%d",
     "HourlyPartitioner": "year=%Y/month=%m/day=%d/hour=%H",
@@ -184,7 +191,10 @@ def s3(draft: Draft) -> None:
     kind = draft.take("format.class", "", choice(**_S3_FORMATS))
     records.encoding(draft, "value", "bytes" if kind == "lines" else _ROWS, _UNREADABLE)
     draft.put("format.class", "format", kind)
-    draft.differ("format.class", "the names and folders of files change; check their readers")
+    types = _S3_TYPES.get(kind or "", "")
+    draft.differ(
+        "format.class", f"the names and folders of files change{types}; check their readers"
+    )
     key, default = ("parquet.codec", "snappy") if kind == "parquet" else ("s3.compression.type", "")
     draft.put(key, "compression", draft.take(key, default, choice(f"none gzip zstd {default}")))
     key = draft.first("rotate.schedule.interval.ms", "rotate.interval.ms")
