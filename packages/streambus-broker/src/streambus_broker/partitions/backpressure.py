@@ -102,18 +102,17 @@ class Backpressure:
             if self._credits[follower].has_ended(now_s):
                 del self._credits[follower]
 
-    def must_wait(self, leading: LeaderReplication | None) -> bool:
-        """Whether a new append to a partition has to wait, or would overtake waiting ones."""
-        return leading is not None and not self.congested.isdisjoint(leading.followers)
-
-    def is_blocked(self, leading: LeaderReplication | None) -> bool:
-        """Whether a follower of a partition is too far behind for another append."""
-        if leading is None or self._is_closing():
+    def must_wait(self, leading: LeaderReplication | None, *, has_waited: bool = False) -> bool:
+        """Whether an append has to wait. Unless it ``has_waited``, it may not overtake others."""
+        if leading is None or self.congested.isdisjoint(leading.followers):
             return False
-        return any(map(self._is_behind, leading.followers))
+        return not has_waited or self._is_blocked(leading)
+
+    def _is_blocked(self, leading: LeaderReplication) -> bool:
+        return not self._is_closing() and any(map(self._is_behind, leading.followers))
 
     def wait(self, leading: LeaderReplication, size_bytes: int, resume: Callable[[], None]) -> None:
-        """Queue a request. ``resume`` may append until `is_blocked` is true."""
+        """Queue a request, and call ``resume`` when it may append to its partition."""
         self.delayed += 1
         followers = sorted(self.congested.intersection(leading.followers))
         self._waiter_counts.update(followers)
@@ -121,7 +120,7 @@ class Backpressure:
         waiter = _Waiter(finish_bytes, self.delayed, size_bytes, leading, followers, resume)
         insort(self._waiters, waiter)
         self.saturation.update(self._loop.time(), is_waiting=True)
-        if not self.is_blocked(leading):
+        if not self._is_blocked(leading):
             self._serve_soon()
 
     def _is_behind(self, follower: int) -> bool:
@@ -143,7 +142,7 @@ class Backpressure:
             self._windows[follower].update(self._loop.time())
         try:
             while waiter := next(
-                (w for w in self._waiters if not self.is_blocked(w.leading)), None
+                (w for w in self._waiters if not self._is_blocked(w.leading)), None
             ):
                 self._served_bytes += waiter.size_bytes / len(self._waiters)
                 self._waiters.remove(waiter)

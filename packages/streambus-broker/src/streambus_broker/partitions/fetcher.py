@@ -26,6 +26,7 @@ from streambus_broker.partitions.follower import (
     Truncate,
     TruncateFully,
 )
+from streambus_broker.partitions.follower_group import FollowerWriteGroup
 from streambus_broker.partitions.node import wake_fetches
 from streambus_broker.partitions.replica import NO_BROKER
 from streambus_broker.partitions.rescue import LostRecordSaver
@@ -44,7 +45,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from streambus_broker.controller.brokers import BrokerRecord
-    from streambus_broker.partitions.follower import Action
+    from streambus_broker.partitions.follower import Action, FollowedPartition
     from streambus_broker.partitions.node import Node
     from streambus_broker.partitions.replica import Replica
     from streambus_broker.partitions.throttle import Throttle
@@ -68,6 +69,7 @@ _PIPELINED_MAX = 2  # a long poll, and the request that ends it
 _SLICE_S = 0.01
 """Longer than the clients' share of a loop iteration, so that replication goes before new data."""
 _STEP_BATCHES = 100
+_GROUPED_ACTIONS_MIN = 4
 _STALL_RETRY_S = 0.001
 """Shorter than the interval at which producers retry after a write stall."""
 
@@ -283,21 +285,47 @@ class Fetcher:
         node, followed = self._node, self.session.partitions
         actions = self.session.handle_response(response.partitions, node.loop.time(), requested_s)
         stop_s = node.steady_s() + _SLICE_S
-        for action, known in [(each, followed[each.partition_id]) for each in actions]:
-            steps = self._apply_action(action)
-            # During a pause, the partition may get another leader or leader epoch.
-            while followed.get(action.partition_id) is known:
-                pause_s = next(steps, None)
-                if pause_s or node.steady_s() >= stop_s:
-                    await asyncio.sleep(pause_s or 0)
-                    if link.closed.is_set():
-                        return
-                    stop_s = node.steady_s() + _SLICE_S
-                if pause_s is None:
-                    break
+        for pause_s in self._apply_all([(each, followed[each.partition_id]) for each in actions]):
+            if pause_s or node.steady_s() >= stop_s:
+                await asyncio.sleep(pause_s)
+                if link.closed.is_set():
+                    return
+                stop_s = node.steady_s() + _SLICE_S
         node.durability.advance()
 
     # --- the logs ------------------------------------------------------------------------------
+
+    def _apply_all(self, actions: list[tuple[Action, FollowedPartition]]) -> Iterator[float]:
+        """Apply actions in steps. Between two steps, a partition may get another leader or epoch."""
+        followed = self.session.partitions
+        if len(actions) >= _GROUPED_ACTIONS_MIN:
+            yield from self._append_in_groups(actions)
+        for action, known in actions:
+            steps = self._apply_action(action)
+            while followed.get(action.partition_id) is known:
+                if (pause_s := next(steps, None)) is None:
+                    break
+                yield pause_s
+            yield 0.0
+
+    def _append_in_groups(self, actions: list[tuple[Action, FollowedPartition]]) -> Iterator[float]:
+        """Write the small batches of many partitions together, and remove them from ``actions``."""
+        node, group, added = self._node, FollowerWriteGroup(self._node), []
+        for index, (action, known) in enumerate(actions):
+            is_current = self.session.partitions.get(action.partition_id) is known
+            if is_current and isinstance(action, Append) and (replica := group.add(action)):
+                added.append((index, action, replica))
+            if added and (group.is_full or index == len(actions) - 1):
+                try:
+                    group.write()
+                except StorageError:
+                    return  # each action now meets the error itself
+                for place, done, replica in added:
+                    actions[place] = done._replace(batches=b""), actions[place][1]
+                    self.fetched_bytes += len(done.batches)
+                    self._update_position(replica)
+                group, added = FollowerWriteGroup(node), []
+                yield 0.0
 
     def _apply_action(self, action: Action) -> Iterator[float]:
         """Apply an action in steps; yield the least time to wait before the next one."""

@@ -55,11 +55,16 @@ class PartitionBatches:
 class WriteGroup:
     """The batches of requests that are appended together.
 
+    Args:
+        node: This broker.
+        has_waited: Whether the requests have had their wait for followers.
+
     Attributes:
         size_bytes: The size of the batches, after the write.
     """
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: Node, *, has_waited: bool = False) -> None:
+        self._has_waited = has_waited
         self.size_bytes = 0
         self._node = node
         self._partitions: dict[tuple[str, int], PartitionBatches] = {}
@@ -114,7 +119,7 @@ class WriteGroup:
         if log.settings.importing or not log.allows_fast_paths or not stored.has_current_epoch:
             return None
         if leader_state.followers:
-            if node.backpressure.must_wait(leader_state):
+            if node.backpressure.must_wait(leader_state, has_waited=self._has_waited):
                 return None
             check_min_isr(node, replica, leader_state)
         target = self._partitions[topic, partition] = PartitionBatches(replica, leader_state)

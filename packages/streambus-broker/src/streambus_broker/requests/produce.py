@@ -86,6 +86,7 @@ class _PendingProduce:
         refused: The refusals of the authorizer and of transaction coordinators, by batch index.
         stalled: The next batch has hit a write stall.
         congested: The partition of the next batch, if that has to wait for followers.
+        is_grouped: Whether its batches are many and small, so that they should share a write.
         stall_deadline_s: When the request stops waiting for storage; None until its first stall.
             After a stall, the request is abandoned when its connection closes.
     """
@@ -93,7 +94,7 @@ class _PendingProduce:
     deferred: DeferredResponse | None = None
     refused: Mapping[int, PartitionAnswer] = MappingProxyType({})
     congested: LeaderReplication | None = None
-    stalled = False
+    stalled = is_grouped = False
     stall_deadline_s: float | None = None
 
     def __init__(self, call: Call, request: ProduceRequest) -> None:
@@ -175,6 +176,7 @@ class ProduceApi:
             self._grouped.append(pending)
             return None
         if _has_many_small_batches(call, request):
+            pending.is_grouped = True
             self._write_group([pending])
         if not self._append_all(pending):
             call.body = b""  # the request has its own copy of the batches
@@ -301,7 +303,6 @@ class ProduceApi:
         """
         node, results, request = self._node, pending.results, pending.request
         validated, backpressure = pending.call.validated_logs, node.backpressure
-        must_wait = backpressure.is_blocked if has_waited else backpressure.must_wait
         turn_bytes, stop_s = 0, node.steady_s() + TIME_SLICE_S
         for topic, partition, batch in request.partitions[len(results) :]:
             if turn_bytes and (turn_bytes >= _YIELD_BYTES or node.steady_s() >= stop_s):
@@ -324,7 +325,9 @@ class ProduceApi:
                     check_not_internal(topic)
                 replica = node.replicas[log.partition_id]
                 leading = replica.leading
-                if backpressure.congested and must_wait(leading):
+                if backpressure.congested and backpressure.must_wait(
+                    leading, has_waited=has_waited
+                ):
                     pending.congested = leading
                     return False
                 offset, end, time_ms, count, size_bytes = append(node, replica, batch, request.acks)
@@ -387,8 +390,8 @@ class ProduceApi:
         defer = partial(self._node.server.scheduler.defer, pending.call.connection.flow)
         if (leading := pending.congested) is not None:
             pending.congested = None
-            batch = pending.request.partitions[len(pending.results)].batch
-            size_bytes = max(len(batch), min(pending.call.size_bytes, _YIELD_BYTES))
+            sizes = [len(each.batch) for each in pending.request.partitions[len(pending.results) :]]
+            size_bytes = max(sizes[0], min(sum(sizes), _YIELD_BYTES))
             resume = partial(self._resume, pending, has_waited=True)
             self._node.backpressure.wait(leading, size_bytes, resume)
         elif pending.stalled:
@@ -400,6 +403,8 @@ class ProduceApi:
     def _resume(self, pending: _PendingProduce, *, has_waited: bool = False) -> None:
         connection = pending.call.connection
         is_abandoned = pending.stall_deadline_s is not None and connection.transport.is_closing()
+        if has_waited and pending.is_grouped and not (pending.results or is_abandoned):
+            self._write_group([pending], has_waited=True)
         if not is_abandoned and not self._append_all(pending, has_waited=has_waited):
             self._resume_later(pending)
             return
@@ -457,9 +462,9 @@ class ProduceApi:
             else:
                 self._resume(pending)
 
-    def _write_group(self, requests: list[_PendingProduce]) -> None:
+    def _write_group(self, requests: list[_PendingProduce], *, has_waited: bool = False) -> None:
         """Append whole requests with one write. Those that the group leaves out get no results."""
-        group = WriteGroup(self._node)
+        group = WriteGroup(self._node, has_waited=has_waited)
         places = [group.add(each.request.partitions, each.call.validated_logs) for each in requests]
         try:
             group.write()
