@@ -12,9 +12,9 @@ import socket
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
-from streambus_broker.http.backlog import silent_s, waiting_count
 from streambus_broker.http.overload import STALL_S
 from streambus_broker.network.handshakes import HandshakeLimiter
+from streambus_broker.network.tcp_info import silent_s, waiting_count
 from streambus_broker.network.tls_port import TlsPort
 
 if TYPE_CHECKING:

@@ -8,7 +8,6 @@ import weakref
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, cast
 
-from streambus_broker.http.backlog import silent_s
 from streambus_broker.http.memory import PIECE_BYTES
 from streambus_broker.http.overload import PORT_IS_FULL, STALL_S
 from streambus_broker.http.parsing import BoundedProtocol
@@ -16,6 +15,7 @@ from streambus_broker.http.refusals import is_stream
 from streambus_broker.network.connection import restarts_timeout
 from streambus_broker.network.scheduler import Flow
 from streambus_broker.network.send_queue import limit_kernel_buffer
+from streambus_broker.network.tcp_info import silent_s
 
 if TYPE_CHECKING:
     import asyncio

@@ -32,6 +32,7 @@ from streambus_broker.network.abandonment import PendingChange
 from streambus_broker.network.confirmations import Confirmations
 from streambus_broker.network.detection import is_kafka
 from streambus_broker.network.memory import SMALL_BYTES, Account
+from streambus_broker.network.receive_buffer import BACKLOG_REQUESTS_MIN, limit_receive_buffer
 from streambus_broker.network.scheduler import Flow
 from streambus_broker.network.send_queue import SendQueue
 from streambus_broker.network.starting import refusal_to_send
@@ -155,6 +156,7 @@ class Connection(asyncio.Protocol):
         "_confirmations",
         "_decoder",
         "_deferred_bytes",
+        "_has_had_backlog",
         "_held_tick",
         "_hold_count",
         "_out",
@@ -238,6 +240,7 @@ class Connection(asyncio.Protocol):
         self._serving = False
         self._write_paused = False
         self._hold_count = 0
+        self._has_had_backlog = False
         self._held_tick = -NEVER_TICK
         self._burst_bytes = 0
         self._swept_bytes = 0  # `_sent_bytes` at the last `has_sent_more`
@@ -628,6 +631,9 @@ class Connection(asyncio.Protocol):
                 server.scheduler.end()
         if rest:
             self._backlog += rest
+            if len(rest) >= BACKLOG_REQUESTS_MIN and not (self._has_had_backlog or self.is_peer):
+                self._has_had_backlog = True
+                limit_receive_buffer(self.transport)
             if not self._is_stopped():
                 self._wait_for_turn()
                 return

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from streambus_broker.partitions.leader import LeaderReplication
 
 WINDOW_BYTES_MIN = 1024 * 1024
-_PERIOD_S_MIN, _PERIOD_ROUND_TRIPS = 0.25, 3
+_PERIOD_S_MIN, _PERIOD_ROUND_TRIPS = 0.25, 2.5
 _STALL_S_MAX, _STALL_SHARE = 3.0, 0.3
 """How long a follower may make no progress: in seconds, and as a share of the lag limit."""
 _STALL_PERIODS_MIN = 3
@@ -46,8 +46,8 @@ class ReplicationWindow:
         self._follower = follower
         self._lag_s_max = lag_s_max
         self._stall_s = min(_STALL_S_MAX, lag_s_max * _STALL_SHARE)
-        # The partition, its end offset, the size, the time, and whether the window was small then.
-        self._appends: deque[tuple[LeaderReplication, int, int, float, bool]] = deque()
+        # The partition, its end offset, and the size and time of the append.
+        self._appends: deque[tuple[LeaderReplication, int, int, float]] = deque()
         self._synced: deque[tuple[float, int]] = deque()
         self._synced_bytes = 0
         self._round_trip_s = self._progress_s = 0.0
@@ -58,19 +58,19 @@ class ReplicationWindow:
             self._progress_s = now_s
         elif now_s - self._appends[0][3] > self._lag_s_max:
             self.update(now_s)
-        is_small = self.size_bytes < WINDOW_BYTES_MIN
-        self._appends.append((leading, leading.log_end, size_bytes, now_s, is_small))
+        self._appends.append((leading, leading.log_end, size_bytes, now_s))
         self.size_bytes += size_bytes
 
     def update(self, now_s: float) -> None:
         """Remove the appends that the follower has synced, or is no longer expected to sync."""
         appends, synced_bytes = self._appends, 0
+        is_small = self.limit_bytes <= 2 * WINDOW_BYTES_MIN  # else the delay includes queueing
         while appends:
-            leading, end, size_bytes, appended_s, was_small = appends[0]
+            leading, end, size_bytes, appended_s = appends[0]
             durable = leading.in_sync_offset(self._follower)
             if durable >= end:
                 synced_bytes += size_bytes
-                if was_small:
+                if is_small or now_s - appended_s < self._round_trip_s:
                     self._round_trip_s = now_s - appended_s
             elif durable >= 0 and now_s - appended_s <= self._lag_s_max:
                 break

@@ -1,4 +1,4 @@
-"""Facts about the listen backlog, from Linux's ``struct tcp_info``; 0 on other systems."""
+"""Facts about sockets, from Linux's ``struct tcp_info``; 0 on other systems."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import socket
 import sys
 from contextlib import suppress
 
-_UNACKED_AT, _LAST_DATA_RECV_AT = 24, 52
+_UNACKED_AT, _LAST_DATA_RECV_AT, _MIN_RTT_AT = 24, 52, 148
 
 
 def waiting_count(listener: socket.socket) -> int:
@@ -17,6 +17,11 @@ def waiting_count(listener: socket.socket) -> int:
 def silent_s(accepted: socket.socket) -> float:
     """The time since a client connected or last sent data, including its time in the backlog."""
     return _field(accepted, _LAST_DATA_RECV_AT) / 1000
+
+
+def round_trip_s(accepted: socket.socket) -> float:
+    """The shortest round-trip time of a connection."""
+    return _field(accepted, _MIN_RTT_AT) / 1e6
 
 
 def _field(source: socket.socket, at: int) -> int:
