@@ -16,8 +16,8 @@ VALUE = bytes(200_000)
 class Flood:
     """A topic of one partition, and producers with acks=1 that offer 16 MB/s."""
 
-    def __init__(self):
-        self.cluster = SimulatedCluster(1, replica_lag_ms_max=int(LAG_S * 1000))
+    def __init__(self, **settings):
+        self.cluster = SimulatedCluster(1, replica_lag_ms_max=int(LAG_S * 1000), **settings)
         self.network = self.cluster.simulation.network
 
     async def create(self):
@@ -65,8 +65,8 @@ class Flood:
                 await asyncio.sleep(0.02)
 
 
-def simulate(script):
-    flood = Flood()
+def simulate(script, **settings):
+    flood = Flood(**settings)
 
     async def program():
         await flood.create()

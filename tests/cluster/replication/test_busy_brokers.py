@@ -3,9 +3,14 @@
 import asyncio
 from itertools import pairwise
 
+from streambus_broker.log.keys import batch_key
+from streambus_broker.log.transactions import TRANSACTIONAL
 from streambus_broker.partitions.append import append
-from streambus_protocol import encode_batch
-from tests.cluster.replication.test_backpressure import simulate
+from streambus_broker.partitions.follower import Append
+from streambus_broker.partitions.follower_group import FollowerWriteGroup
+from streambus_client import AsyncAdmin
+from streambus_protocol import ProducerStamp, encode_batch, read_batch_header, stamp_batch
+from tests.cluster.replication.test_backpressure import VALUE, simulate
 
 BATCHES = 1_000
 
@@ -90,3 +95,57 @@ def test_lapse_of_a_lease_is_counted_once():
         assert node.lease_lapses == 1
 
     simulate(script)
+
+
+def test_small_batches_of_many_partitions_are_stored_unchanged():
+    async def script(flood):
+        async with AsyncAdmin(flood.cluster.address) as admin:
+            await admin.create_topic("many", partitions=24, replication_factor=3)
+        await asyncio.sleep(0.5)
+        leader, follower = flood.node, flood.follower.broker.node
+        led = [n for n in range(24) if leader.replica("many", n).leading]
+        for sequence in range(3):  # the first one begins the leader epoch
+            stamp = ProducerStamp(7, 0, sequence)
+            for n in led:
+                batch = encode_batch([b"%d" % n], base_timestamp_ms=9 - sequence, producer=stamp)
+                append(leader, leader.replica("many", n), batch, -1)
+            await asyncio.sleep(0.1)
+        for n in led:
+            ours, theirs = (each.replica("many", n).stored for each in (leader, follower))
+            assert ours.log.high_watermark == theirs.durable == 3
+            assert theirs.epochs.encode() == ours.epochs.encode()
+            assert theirs.producers.check(read_batch_header(batch)).base_offset == 2
+            for key in (batch_key(ours.log.partition_id, offset) for offset in range(3)):
+                assert follower.store.tree[key] == leader.store.tree[key]
+
+        log, good = theirs.log, stamp_batch(batch, 3, theirs.log.leader_epoch)
+        marked = encode_batch([b""], base_timestamp_ms=1, producer=stamp, flags=TRANSACTIONAL)
+        for data in (
+            good,
+            good + good,
+            good[:-1] + bytes([good[-1] ^ 1]),
+            stamp_batch(batch, 4, log.leader_epoch),
+            stamp_batch(batch, 3, log.leader_epoch + 1),
+            stamp_batch(marked, 3, log.leader_epoch),
+        ):
+            taken = FollowerWriteGroup(follower).add(Append(log.partition_id, data, 0, 0))
+            assert bool(taken) == (data is good)
+
+    simulate(script)
+
+
+def test_follower_keeps_its_response_during_a_write_stall():
+    async def script(flood):
+        flood.follower.sync_delay_s = 0.01
+        follower, batch = flood.follower.broker.node, encode_batch([VALUE], base_timestamp_ms=1)
+        flood.cluster.pause(flood.follower.node_id)
+        async with flood.producer() as producer:
+            for _ in range(5):
+                await producer.send("t", VALUE)
+        flood.cluster.resume(flood.follower.node_id)
+        await asyncio.sleep(0.2)
+        assert follower.store.tree.stats().stalls
+        assert flood.replica.leading.high_watermark == 5
+        assert follower.fetchers.fetched_bytes < 6 * len(batch)
+
+    simulate(script, memtable_bytes=64 * 1024)
