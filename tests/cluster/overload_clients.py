@@ -1,6 +1,7 @@
 """The client processes of the overload drill. Each runs until it is killed."""
 
 import asyncio
+import logging
 import multiprocessing
 import random
 import time
@@ -74,6 +75,8 @@ def produce_with_kafka(brokers, load):
 
 
 def produce_natively(brokers, load):
+    logging.disable(logging.WARNING)  # about slow responses
+
     async def send(producer, partition):
         while True:
             if not load.take():

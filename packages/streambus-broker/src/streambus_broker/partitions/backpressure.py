@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING
 from streambus_broker.network.calls import TIME_SLICE_S
 from streambus_broker.network.load import WaitClock
 from streambus_broker.partitions.replication_window import CatchUpCredit, ReplicationWindow
+from streambus_broker.partitions.throttle import Throttle
 from streambus_protocol import NamedTuple
 
 if TYPE_CHECKING:
@@ -24,6 +25,8 @@ if TYPE_CHECKING:
 
 _CHECK_S = 0.05
 """How often waiting requests are checked if no follower reports progress."""
+_SMALL_BYTES, _SMALL_BYTES_PER_S = 4 * 1024, 128 * 1024
+"""Requests up to this size need not wait, up to a total rate that any healthy follower copies."""
 
 
 class _Waiter(NamedTuple):
@@ -68,6 +71,7 @@ class Backpressure:
         self._served_bytes = 0.0  # per waiting request: the virtual time of the fair queue
         self._timer: asyncio.Handle | None = None
         self._is_due = False
+        self._small_requests = Throttle(_SMALL_BYTES_PER_S)
 
     def record_append(self, leading: LeaderReplication, size_bytes: int) -> None:
         """Charge an append to the partition's followers."""
@@ -107,6 +111,13 @@ class Backpressure:
         if leading is None or self.congested.isdisjoint(leading.followers):
             return False
         return not has_waited or self._is_blocked(leading)
+
+    def exempt(self, size_bytes: int) -> bool:
+        """Exempt a quiet client's request from waiting; False if it exceeds the allowance."""
+        if size_bytes > _SMALL_BYTES or not self._small_requests.available_bytes(self._loop.time()):
+            return False
+        self._small_requests.consume(size_bytes)
+        return True
 
     def _is_blocked(self, leading: LeaderReplication) -> bool:
         return not self._is_closing() and any(map(self._is_behind, leading.followers))

@@ -296,7 +296,7 @@ class Fetcher:
     # --- the logs ------------------------------------------------------------------------------
 
     def _apply_all(self, actions: list[tuple[Action, FollowedPartition]]) -> Iterator[float]:
-        """Apply actions in steps. Between two steps, a partition may get another leader or epoch."""
+        """Apply actions in steps. Between steps, a partition may get another leader or epoch."""
         followed = self.session.partitions
         if len(actions) >= _GROUPED_ACTIONS_MIN:
             yield from self._append_in_groups(actions)

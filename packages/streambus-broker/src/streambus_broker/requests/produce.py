@@ -163,6 +163,7 @@ class ProduceApi:
             self._tasks.add(task)
             task.add_done_callback(self._tasks.discard)
             return None
+        pending.is_grouped = _has_many_small_batches(call, request)
         admission, flow = self._node.write_admission, call.connection.flow
         if not admission.admits(flow, call.size_bytes, needs_sync=request.acks == ACKS_ALL):
             admission.wait(flow, call.size_bytes, partial(self._resume, pending))
@@ -175,8 +176,7 @@ class ProduceApi:
             call.connection.hold_requests()
             self._grouped.append(pending)
             return None
-        if _has_many_small_batches(call, request):
-            pending.is_grouped = True
+        if pending.is_grouped:
             self._write_group([pending])
         if not self._append_all(pending):
             call.body = b""  # the request has its own copy of the batches
@@ -303,6 +303,7 @@ class ProduceApi:
         """
         node, results, request = self._node, pending.results, pending.request
         validated, backpressure = pending.call.validated_logs, node.backpressure
+        may_wait = backpressure.congested and not self._is_exempt(pending)
         turn_bytes, stop_s = 0, node.steady_s() + TIME_SLICE_S
         for topic, partition, batch in request.partitions[len(results) :]:
             if turn_bytes and (turn_bytes >= _YIELD_BYTES or node.steady_s() >= stop_s):
@@ -325,9 +326,7 @@ class ProduceApi:
                     check_not_internal(topic)
                 replica = node.replicas[log.partition_id]
                 leading = replica.leading
-                if backpressure.congested and backpressure.must_wait(
-                    leading, has_waited=has_waited
-                ):
+                if may_wait and backpressure.must_wait(leading, has_waited=has_waited):
                     pending.congested = leading
                     return False
                 offset, end, time_ms, count, size_bytes = append(node, replica, batch, request.acks)
@@ -345,6 +344,11 @@ class ProduceApi:
             pending.appended.append((len(results), replica, leading, end))
             results.append((0, None, offset, time_ms, log.stored_start_offset))
         return True
+
+    def _is_exempt(self, pending: _PendingProduce) -> bool:
+        """Whether a request is appended although a follower is too far behind."""
+        size_bytes = sum(len(each.batch) for each in pending.request.partitions)
+        return pending.call.connection.flow.is_light and self._node.backpressure.exempt(size_bytes)
 
     def _waits_for_storage(self, pending: _PendingProduce) -> bool:
         """Record a write stall; return whether the request still has time to wait."""
@@ -403,8 +407,8 @@ class ProduceApi:
     def _resume(self, pending: _PendingProduce, *, has_waited: bool = False) -> None:
         connection = pending.call.connection
         is_abandoned = pending.stall_deadline_s is not None and connection.transport.is_closing()
-        if has_waited and pending.is_grouped and not (pending.results or is_abandoned):
-            self._write_group([pending], has_waited=True)
+        if pending.is_grouped and not (pending.results or is_abandoned):
+            self._write_group([pending], has_waited=has_waited)
         if not is_abandoned and not self._append_all(pending, has_waited=has_waited):
             self._resume_later(pending)
             return
