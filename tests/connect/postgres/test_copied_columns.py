@@ -89,3 +89,20 @@ def test_allow_list_publishes_a_new_entry_and_a_column_that_gets_its_name_back(s
         shop.open().drain()
     [copied] = events(shop.open(columns=(*LISTED["columns"], "*.card")).drain())
     assert list(copied["after"]) == ["id", "card", "note"]
+
+
+def test_table_that_was_prepared_under_another_name_keeps_its_unlisted_column(shop):
+    shop.open(tables=("public.pay",), **LISTED).drain()
+    shop.sql("create table x (like pay including all); insert into x table pay")
+    shop.open().drain()
+    shop.sql("drop table pay; alter table x rename to pay")
+    assert "ordinary" in repr(shop.reset("snapshot").open().drain())
+    shop.sql(RENAME)
+    assert "hush" not in repr(shop.open().drain())
+
+
+def test_tenant_that_is_added_while_another_is_dropped_is_published(shop):
+    shop.open(exclude_columns=("*.card",)).drain()
+    shop.sql("create table next (like pay including all); drop table pay")
+    shop.sql("insert into next values (1, 'hush', 'another note')")
+    assert events(shop.open().drain())[0]["after"] == {"id": 1, "note": "another note"}

@@ -111,8 +111,9 @@ class ColumnHistory:
             if table.ancestors & captured.keys() and not table.entry:
                 continue
             if table.oid in captured or table.oid in marks:
-                due = added if former == lineage.patterns else table.layout.fields
-                self._review(table, {*marks.get(table.oid, ()), *(each.number for each in due)})
+                first = entry.reviewed + 1 if former == lineage.patterns else 1
+                self._review(table, {*marks.get(table.oid, ()), *range(first, entry.width + 1)})
+                entry.reviewed = entry.width
         for table in captured.values():
             self._share(table)
         roots = (each for each in captured.values() if not each.ancestors or each.entry)

@@ -91,13 +91,17 @@ class Exclusions:
         if origin:
             self._mark(oid, number, origin)
 
-    def lost_origin(self) -> str | None:
-        """An origin whose data was just dropped, and may have moved; empty for a table."""
+    def lost_origin(self, target: int) -> str | None:
+        """An origin that was just dropped, and may have moved to a table; empty if it was a table.
+
+        A table that excludes a column of that name, as another tenant's does, has a place for it.
+        """
+        own = self._columns(self._tables[target]) if target in self._tables else {}
         dropped, published = self.dropped(), dict(self.lineage.published)
         for origin, places in self.lineage.origins.items():
             oid, number = places[0]
             is_secret = number or (origin in self._settings.exclude_tables and oid not in published)
-            if is_secret and dropped.issuperset(places):
+            if is_secret and dropped.issuperset(places) and origin.rpartition(".")[2] not in own:
                 return origin if number else ""
         return None
 

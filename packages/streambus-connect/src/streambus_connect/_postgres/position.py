@@ -109,12 +109,14 @@ class Columns(Struct, array_like=True):
     Attributes:
         is_new: Whether the table was created after the first look at the catalog.
         width: The highest column number so far.
+        reviewed: The highest column number while the settings have selected the table.
         unchecked: The new columns whose values have not been compared with unpublished ones.
         unpublished: By number, a checksum of the name under which a column was last unpublished.
     """
 
     is_new: bool
     width: int = 0
+    reviewed: int = 0
     unchecked: list[int] = field(default_factory=list)
     unpublished: dict[int, int] = field(default_factory=dict)
 

@@ -142,7 +142,7 @@ class Probe:
 
     def _search(self, values: set[str]) -> dict[str, str]:
         """The origin of each value that may be an unpublished one."""
-        if (origin := self._exclusions.lost_origin()) is not None:
+        if (origin := self._exclusions.lost_origin(self._oid)) is not None:
             return dict.fromkeys(values, origin)
         found: dict[str, str] = {}
         originals = list(self._originals())
