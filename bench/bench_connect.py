@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import argparse
 import itertools
+import subprocess
 import sys
 import tempfile
 import time
@@ -167,6 +168,25 @@ class _Loads:
         }
         return {"sql": sql, **lakes}
 
+    def verification(self, kind: str) -> tuple[float, float]:
+        """The seconds from a process's start until a copy is complete, and until it is verified."""
+        name, copy = next(self.names), next(self.names)
+        self.admin.create_topic(topic := f"{name}.public.orders")
+        with self._database() as (url, database), self._database() as (copy_url, _):
+            database.execute(FILL, (1, self.count))
+            place = {"url": copy_url} if kind == "sql" else {"path": copy, "flush_ms": 1000}
+            source = {"type": "postgres", "url": url, "tables": ["public.orders"]}
+            sink = {"type": kind, "topics": [topic], "mode": "cdc", **place}
+            file = self.folder / f"{name}.toml"
+            file.write_text(tomli_w.dumps({"sources": {name: source}, "sinks": {copy: sink}}))
+            command = ["streambus_client", "-b", self.address, "connect", "verify", str(file)]
+            started_at = time.monotonic()
+            with ConnectProcess(file, self.address):
+                wait_until(lambda: self._committed(copy) >= self.count, timeout_s=600, pause_s=0.1)
+                copied_at = time.monotonic()
+                subprocess.run([sys.executable, "-m", *command], check=True, capture_output=True)
+                return copied_at - started_at, time.monotonic() - copied_at
+
     def takeovers(self, kills: int) -> Iterator[float]:
         """The seconds from a kill until a row inserted after it is readable, with a standby."""
         name = next(self.names)
@@ -213,6 +233,16 @@ def _measure(loads: _Loads, repeats: int) -> Iterator[Row]:
     )
 
 
+def _measure_verify(loads: _Loads, repeats: int) -> Iterator[Row]:
+    for kind in ("sql", "delta"):
+        copied, verified = zip(*(loads.verification(kind) for _ in range(repeats)), strict=True)
+        what = f"verify {loads.count:,} rows of a {kind} copy"
+        samples = {what: Sample(verified), "its snapshot": Sample(copied)}
+        yield compare(
+            what, samples, "s", ours=what, baseline="its snapshot", target=ratio_at_most(1)
+        )
+
+
 def main(arguments: list[str]) -> int:
     """Run the suite; returns an exit code."""
     parser = argparse.ArgumentParser(prog="hatch run bench connect", description=__doc__)
@@ -220,15 +250,19 @@ def main(arguments: list[str]) -> int:
     parser.add_argument("--rows", type=int, default=600_000, help="rows in each backlog")
     parser.add_argument("--record", action="store_true", help="save the results for the docs")
     parser.add_argument("--strict", action="store_true", help="exit 1 if a floor is missed")
+    parser.add_argument("--verify", action="store_true", help="measure `connect verify` instead")
     options = parser.parse_args(arguments)
     settings = {"rows": options.rows, "repeats": options.repeats}
-    report = Report("connect", title="Connectors", options=settings)
+    report = Report(
+        "connect-verify" if options.verify else "connect", title="Connectors", options=settings
+    )
     if not find_programs():
         print("the suite is skipped: PostgreSQL is not installed", file=sys.stderr)
         return 0
     with ExitStack() as stack:
         try:
-            report.add(*_measure(_Loads(stack, options.rows), options.repeats))
+            measure = _measure_verify if options.verify else _measure
+            report.add(*measure(_Loads(stack, options.rows), options.repeats))
         except KafkaMissingError as error:
             print(f"the suite is skipped: {error}", file=sys.stderr)
             return 0

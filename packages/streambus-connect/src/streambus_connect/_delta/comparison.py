@@ -14,7 +14,13 @@ from streambus_connect._delta.sink import DeltaSink
 from streambus_connect._lake.store import Bucket
 from streambus_connect._lake.tables import to_tables
 from streambus_connect._rows.changes import Row, to_json
-from streambus_connect._rows.comparison import ComparedSink, Copy, Digest, SourceTable
+from streambus_connect._rows.comparison import (
+    CHUNK_BYTES_MAX,
+    ComparedSink,
+    Copy,
+    Digest,
+    SourceTable,
+)
 from streambus_connect.errors import ConflictError, InvalidRecordError, OutageError
 
 if TYPE_CHECKING:
@@ -52,7 +58,9 @@ def _batches(table: Table, copy: Copy) -> Iterator[Any]:
     if pa.schema(delta.schema().to_arrow()) != copy.definition:
         raise OutageError(f"{copy.name} was altered")
     for batch in map(pa.record_batch, delta.scan()):
-        yield batch.select(copy.columns).cast(_schema(copy))
+        step = max(len(batch) * CHUNK_BYTES_MAX // max(batch.nbytes, 1), 1)
+        for start in range(0, len(batch), step):
+            yield batch.slice(start, step).select(copy.columns).cast(_schema(copy))
 
 
 class ComparedDeltaSink(DeltaSink, ComparedSink):

@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+from types import EllipsisType
 from typing import TYPE_CHECKING, Any
 
 from streambus_connect._plugin import Finding, Json
@@ -104,7 +105,7 @@ class ComparedSource(PostgresSource):
             values = zip(types.items(), zip(*chunk, strict=True), strict=True)
             decoded = [self._decoded(y, texts, x in source.excluded) for (x, y), texts in values]
             rows = [dict(zip(types, each)) for each in zip(*decoded, strict=True)]  # noqa: B905 - the keyword slows down each row
-            if any(... in each for each in decoded):
+            if any(EllipsisType in set(map(type, each)) for each in decoded):
                 rows = [{x: y for x, y in row.items() if y is not ...} for row in rows]
             yield rows
 
@@ -113,7 +114,8 @@ class ComparedSource(PostgresSource):
         encoding, settings = encoding_of(kind, self.settings), self.settings
         encode = encoding.convert
         try:
-            values: list[Any] = from_json(to_json([x if x is None else encode(x) for x in texts]))
+            encoded = texts if encode is str else [x if x is None else encode(x) for x in texts]
+            values: list[Any] = from_json(to_json(encoded))
         except ValueError:
             if len(texts) == 1:
                 return [...]

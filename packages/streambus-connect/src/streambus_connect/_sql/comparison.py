@@ -4,8 +4,11 @@
 from __future__ import annotations
 
 from contextlib import contextmanager
+from operator import itemgetter
+from types import NoneType
 from typing import TYPE_CHECKING
 
+from streambus_connect._rows.changes import Row, to_json
 from streambus_connect._rows.comparison import (
     CHUNK_ROWS_MAX,
     STORAGE,
@@ -19,7 +22,7 @@ from streambus_connect._rows.reader import MALFORMED, from_json
 from streambus_connect._sql.database import Column, Database, Table, quoted
 from streambus_connect._sql.ownership import Ownership
 from streambus_connect._sql.sink import SqlSink
-from streambus_connect._sql.values import converter
+from streambus_connect._sql.values import UNCONVERTED, converter
 from streambus_connect._sql.writer import Writer
 from streambus_connect.errors import InvalidRecordError
 
@@ -27,9 +30,15 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from streambus_connect._plugin import Positions
-    from streambus_connect._rows.changes import Row
 
 _STORAGE = STORAGE.format("to_regclass($1)")
+
+
+def _array(column: Column, values: list[object]) -> str:
+    if convert := converter(column):
+        as_is = (NoneType, None if column.delimiter else UNCONVERTED.get(column.base))
+        values = [each if type(each) in as_is else convert(each) for each in values]
+    return to_json(values).decode()
 
 
 def _text(column: Column) -> str:
@@ -86,23 +95,24 @@ class ComparedSqlSink(SqlSink, ComparedSink):
         )
 
     def digests(self, copy: Copy, rows: list[Row]) -> list[Digest]:
-        """Convert rows as a write would."""
-        table = copy.definition[0]
-        is_same = list(rows[0]) == copy.columns and len(set(map(len, rows))) == 1
-        rows = [dict(row) if is_same else {x: row[x] for x in copy.columns} for row in rows]
+        """Convert rows as a write would. The server parses arrays much faster than objects."""
+        columns = [copy.definition[0].columns[each] for each in copy.columns]
         try:
-            for name in copy.columns:
-                if convert := converter(table.columns[name]):
-                    for row in rows:
-                        if (value := row[name]) is not None:
-                            row[name] = convert(value)
+            arrays = [_array(x, list(map(itemgetter(x.name), rows))) for x in columns]
         except MALFORMED as error:
             raise InvalidRecordError(str(error)) from error
+        texts = ", ".join(
+            f"json_array_elements_text(${n}) AS {quoted([x])}"
+            for n, x in enumerate(copy.columns, 1)
+        )
+        values = ", ".join(f"{each.value} AS {quoted([each.name])}" for each in columns)
+        rounds = " OR ".join(["false", *filter(None, (each.changes_value for each in columns))])
+        source = f"SELECT {values} FROM (SELECT {texts}) j WHERE ({rounds}) IS NOT TRUE"
         with self._session() as database:
-            [(_, source, data)] = Writer(database, table, ()).checked(rows)
-            return database.execute(
-                f"{_select(copy)} FROM {source}", [data], binary=True
-            ).fetchall()
+            found = database.execute(f"{_select(copy)} FROM ({source}) s", arrays, binary=True)
+            if found.rowcount < len(rows):
+                raise InvalidRecordError("a value would be rounded or truncated")
+            return found.fetchall()
 
     def scan(self, copy: Copy) -> Iterator[list[Digest]]:
         """A view or foreign table has no pages, and is read in one transaction."""

@@ -6,6 +6,9 @@ from __future__ import annotations
 import sqlite3
 from typing import TYPE_CHECKING
 
+from msgspec import msgpack
+from xxhash import xxh3_64_intdigest
+
 from streambus_connect._verify.verdicts import Hashes, Suspect
 
 if TYPE_CHECKING:
@@ -14,22 +17,24 @@ if TYPE_CHECKING:
     from streambus_connect._rows.comparison import Digest
 
 _SCHEMA = """
-    CREATE TABLE IF NOT EXISTS rows{0} (id, hashes, is_found);
+    CREATE TABLE IF NOT EXISTS rows (id, hashes, is_found);
+    CREATE TABLE IF NOT EXISTS chunks{0} (is_found, digests);
     CREATE TABLE IF NOT EXISTS suspects{0} (
         id UNIQUE, expected_count, found_count, expected, found);
     CREATE TABLE IF NOT EXISTS versions{0} (id, hashes, omitted);
     CREATE INDEX IF NOT EXISTS by_id{0} ON versions{0} (id);
     CREATE TABLE IF NOT EXISTS repairs{0} (id PRIMARY KEY, row, is_owned, part);
-    DELETE FROM rows{0}; DELETE FROM versions{0}; DELETE FROM repairs{0};
+    DELETE FROM chunks{0}; DELETE FROM versions{0}; DELETE FROM repairs{0};
 """
 _SUSPECTS = """
     INSERT INTO suspects{0} SELECT id, sum(NOT is_found) AS e, sum(is_found) AS f,
         max(CASE WHEN NOT is_found THEN hashes END),
         CASE min(CASE WHEN is_found THEN hashes END) WHEN max(CASE WHEN is_found THEN hashes END)
             THEN max(CASE WHEN is_found THEN hashes END) END
-    FROM rows{0} GROUP BY id HAVING e <> f OR min(hashes) <> max(hashes)
+    FROM rows GROUP BY id HAVING e <> f OR min(hashes) <> max(hashes)
 """
-_PAGE_ROWS = 1000
+_PAGE_ROWS, _BUCKETS = 1000, 2**18
+_decode = msgpack.Decoder(list[tuple[str, bytes]]).decode
 
 
 def temporary_file() -> sqlite3.Connection:
@@ -62,18 +67,35 @@ class Ledger:
 
     def add(self, digests: list[Digest], *, is_found: bool) -> None:
         """Add rows of the copy, or of the source."""
-        statement = f"INSERT INTO rows{self._number} VALUES (?, ?, {is_found:d})"
-        self._database.executemany(statement, digests)
+        self.execute("INSERT INTO chunks{0} VALUES (?, ?)", is_found, msgpack.encode(digests))
+
+    def _chunks(self) -> Iterator[tuple[int, list[Digest]]]:
+        return ((x, _decode(data)) for x, data in self.execute("SELECT * FROM chunks{0}"))
 
     def find_suspects(self) -> int:
-        """Compare the two sides, and return the number of suspects."""
+        """Compare the two sides, and return the number of suspects.
+
+        Equal rows cancel out in their bucket's sum, so only the other buckets need sorting.
+        """
+        sums = [0] * _BUCKETS
+        for is_found, digests in self._chunks():
+            sign = 1 if is_found else -1
+            for identity, hashes in digests:
+                sums[hash(identity) % _BUCKETS] += sign * xxh3_64_intdigest(
+                    identity.encode() + hashes
+                )
+        self.execute("DELETE FROM rows")
+        for is_found, digests in self._chunks() if any(sums) else ():
+            rows = (each for each in digests if sums[hash(each[0]) % _BUCKETS])
+            self._database.executemany(f"INSERT INTO rows VALUES (?, ?, {is_found})", rows)
         self.execute("DELETE FROM suspects{0}")
         return self.execute(_SUSPECTS).rowcount
 
     def dismiss_rows_of(self, other: Ledger) -> None:
         """Forget the extra rows that another table has written to the same copy."""
-        theirs = f"SELECT id FROM rows{other._number} WHERE NOT is_found"
-        self.execute(f"DELETE FROM suspects{{0}} WHERE expected_count = 0 AND id IN ({theirs})")
+        statement = f"DELETE FROM suspects{self._number} WHERE expected_count = 0 AND id = ?"
+        for is_found, digests in other._chunks():
+            self._database.executemany(statement, () if is_found else (x[:1] for x in digests))
 
     def dismiss(self, identity: str) -> None:
         """Forget a suspect."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 import shlex
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
@@ -23,10 +24,11 @@ from streambus_connect._verify.verdicts import Obstacle, Result
 from streambus_connect.errors import OutageError
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection
+    from collections.abc import Callable, Collection, Iterator
 
     from streambus_client import TopicPartition
     from streambus_connect._postgres.comparison import ComparedSource
+    from streambus_connect._rows.changes import Row
     from streambus_connect._runtime.status import Status
     from streambus_connect._runtime.task import Task
 
@@ -50,6 +52,15 @@ class Options:
 
 def _differences(result: Result) -> int:
     return result.missing + result.extra + result.changed + result.duplicate
+
+
+def _prefetched(chunks: Iterator[list[Row]]) -> Iterator[list[Row]]:
+    """Read the next chunk while a destination converts the present one."""
+    with ThreadPoolExecutor(1) as pool:
+        following = pool.submit(lambda: next(chunks, None))
+        while chunk := following.result():
+            following = pool.submit(lambda: next(chunks, None))
+            yield chunk
 
 
 class Passes:
@@ -154,7 +165,7 @@ class Passes:
     def _read_source(self, pairs: list[Pair], title: str) -> None:
         count = 0
         try:
-            for rows in self._source.rows(pairs[0].table) if pairs else ():
+            for rows in _prefetched(self._source.rows(pairs[0].table)) if pairs else ():
                 for pair in (each for each in pairs if not each.failure):
                     with pair.step():
                         pair.expect(rows)

@@ -17,7 +17,6 @@ from streambus_connect._failure_points import failure_points
 from streambus_connect._rows.changes import Row, to_json
 from streambus_connect._rows.comparison import CHUNK_BYTES_MAX
 from streambus_connect._rows.reader import from_json
-from streambus_connect._verify.verdicts import agrees
 from streambus_connect.errors import ConflictError, InvalidRecordError, OutageError
 
 if TYPE_CHECKING:
@@ -76,7 +75,10 @@ class Repair:
             # An equal row without a key may be another writer's, if the source still has its own.
             kinds = ("extra", "duplicate") if pair.copy.key else ("extra",)
             if suspect and suspect.kind in kinds:
-                if agrees(pair.ledger.split(version.hashes, version.omitted), suspect.found):
+                if (
+                    version.hashes
+                    and pair.ledger.split(version.hashes, version.omitted) == suspect.found
+                ):
                     self._execute(f"{own} (?)", version.identity)
                 elif version.hashes is None and not pair.copy.key:
                     self._execute(

@@ -36,7 +36,7 @@ class Suspect(NamedTuple):
         return "duplicate" if self.expected_count else "extra"
 
 
-def agrees(version: Hashes, found: Hashes) -> bool:
+def _agrees(version: Hashes, found: Hashes) -> bool:
     """Whether a stored row has all values of a change, which may omit some."""
     return any(version) and all(x in (None, y) for x, y in zip(version, found, strict=True))
 
@@ -57,7 +57,7 @@ class Evidence:
             self._was_deleted = True
             return
         found = self._suspect.found
-        self._has_agreed |= agrees(version, found)
+        self._has_agreed |= _agrees(version, found)
         self.unseen = {x for x in self.unseen if version[x] != found[x]}
 
     def explains(self, *, has_key: bool) -> bool:
