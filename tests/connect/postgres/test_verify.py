@@ -238,3 +238,29 @@ def test_repair_keeps_the_rows_of_tables_that_share_a_copy(copies):
         verify(copies, "--table", "public.t", "--repair", code=7)["copy", "t"]["reason"] == "shared"
     )
     assert len(copies.rows("copy", "t")) == 21
+
+
+def test_verify_waits_for_migrations_and_holds_nothing_in_the_source(copies):
+    del copies.settings["lake"]
+    copies.settings["copy"]["follow_migrations"] = True
+    copies.sql(f"{TABLE}; {FILL}; create table u (id int primary key); insert into u values (1)")
+    copies.start()
+    verify(copies)
+    copies.sql("truncate u; alter table t add w int; create table empty (id int primary key)")
+    assert [each["rows"] for each in verify(copies).values()] == [0, 20, 0]
+    with once("before catch up", lambda: copies.sql("set local lock_timeout = '60s'; lock t")):
+        copies.sql("update copy.t set id = 99 where id = 1")  # the number of rows stays
+        assert named(verify(copies, "--repair", code=8)["copy", "t"]) == [("extra", 99)]
+    assert copies.sql("select max(row_count) from copy.offsets") == [(20,)]
+
+
+def test_verify_repairs_unwrapped_rows_and_accepts_ignored_deletes(copies):
+    del copies.settings["lake"]
+    copies.settings["shop"]["unwrap"] = True
+    copies.settings["copy"] |= {"mode": "upsert", "deletes": False}
+    copies.both(TABLE)
+    copies.sql(FILL)
+    copies.settle("t")
+    copies.sql("delete from t where id = 1; delete from copy.t where id = 2")
+    result = verify(copies, "--repair")["copy", "t"]
+    assert (result["repaired"], result["ignored_rows"], len(copies.rows("copy", "t"))) == (1, 1, 20)

@@ -122,3 +122,6 @@ class ComparedSink(TableSink):
     def restore(self, batch: RecordColumns, at: Positions) -> None:
         """Write records without moving the positions, or raise `ConflictError`."""
         self.write([batch], at, at)
+
+    def on_repaired(self, copy: Copy, foreign_count: int) -> None:
+        """A comparison after a repair has found this many rows that the source lacks."""

@@ -161,3 +161,12 @@ class ComparedSqlSink(SqlSink, ComparedSink):
             Ownership(database, self._offsets).add_rows(table.name, -done.rowcount)
             if table.has_triggers:
                 database.execute("SET LOCAL session_replication_role TO DEFAULT")
+
+    def on_repaired(self, copy: Copy, foreign_count: int) -> None:
+        """Correct the number of the sink's own rows, by which migrations detect other writers."""
+        with self._session() as database, database.patient():
+            if (ownership := Ownership(database, self._offsets)).get(copy.name):
+                query = f"""
+                    SELECT (SELECT count(*) FROM {copy.name}) - row_count
+                    FROM {self._offsets} WHERE connector = $1"""
+                ownership.add_rows(copy.name, database.value(query, copy.name) - foreign_count)

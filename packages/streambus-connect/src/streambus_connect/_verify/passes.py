@@ -108,6 +108,9 @@ class Passes:
             result = pair.result
             if result.reason in (None, "rows"):
                 result.repaired = max(count - _differences(result), 0)
+                pair.sink.on_repaired(
+                    pair.copy, result.extra + result.duplicate + result.ignored_rows
+                )
             if result.reason == "rows":
                 result.reason, result.problem, result.remedy = self._unrepaired(
                     pair, refusals[pair]
