@@ -254,7 +254,7 @@ def main(arguments: list[str]) -> int:
     options = parser.parse_args(arguments)
     settings = {"rows": options.rows, "repeats": options.repeats}
     report = Report(
-        "connect-verify" if options.verify else "connect", title="Connectors", options=settings
+        "connect_verify" if options.verify else "connect", title="Connectors", options=settings
     )
     if not find_programs():
         print("the suite is skipped: PostgreSQL is not installed", file=sys.stderr)
