@@ -247,7 +247,7 @@ class Converter:
         columns, sources = {}, {targets[name]: name for name in present & targets.keys()}
         for key, each in fields.items():
             if (source := sources.get(each.name)) is not None or not each.nullable:
-                values = list(map(dict.get, rows, repeat(source)))
+                values = list(map(dict.get, rows, repeat(source or each.name)))
                 columns[key] = self.column(values, each, (*path, source_of(each)), mask.true_count)
         pairs = [
             columns.get(key) or (x, self._nulls(len(rows), x.type)) for key, x in fields.items()
