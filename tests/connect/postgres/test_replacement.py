@@ -1,11 +1,15 @@
 """A repeated snapshot removes the rows that are gone, and one table's trouble stops no other."""
 
+from contextlib import closing
+
 import pyarrow as pa
 import pytest
 from deltalake import write_deltalake
 
 from streambus_client import RecordColumns
 from streambus_connect._failure_points import intercepted
+from streambus_connect._rows.history import History
+from streambus_connect._rows.tables import TableFacts
 from streambus_connect._runtime.coverage import Entry
 from streambus_connect._runtime.markers import Marker
 from streambus_connect._runtime.positions import advanced, positions_after
@@ -200,3 +204,11 @@ def test_tables_whose_topics_lose_their_names_reach_their_own_copies(copies, pos
     copies.start("shop", "copy")
     copies.running["copy"].wait_for_records(5)
     assert [other.execute(f"table {each}") for each in tables] == [[(n,)] for n in range(5)]
+
+
+def test_row_that_a_backlog_has_doubled_under_a_wider_key_is_outdated():
+    with closing(History(TableFacts(2, key=("id", "n")))) as history:
+        for number in (0, 1):
+            history.add_old(0, {"id": 1}, {"id": 1, "n": number}, is_applied=True)
+        history.add_new({"id": 1, "n": 1}, {"id": 1, "n": 1})
+        assert [each.rows for each in history.outdated(10)] == [[{"id": 1, "n": 0}]]

@@ -28,6 +28,7 @@ _SCHEMA = """
         id, part, fields, row, digest, is_key, is_applied, copies, PRIMARY KEY (id, part));
     CREATE TABLE new (row PRIMARY KEY, fields, digest) WITHOUT ROWID;
 """
+_ADD_FORMER = "INSERT OR REPLACE INTO old VALUES (?, ?, ?, ?, ?, 1, 0, 1)"
 _OUTDATED = """
     SELECT is_key, max(is_applied), fields, row, CASE WHEN is_key THEN 1 ELSE sum(copies) END
     FROM old WHERE copies > 0
@@ -76,6 +77,10 @@ class History:
             f"INSERT INTO old VALUES (?, ?, ?, ?, ?, ?, ?, 1) ON CONFLICT (id, part) DO {conflict}",  # noqa: S608 - constants
             (to_json(key or known), partition, *texts, digest, bool(identity), is_applied),
         )
+        if key and is_applied and identity != key:
+            # The table has another key than the record, so a later update may add a second row.
+            values = texts[1], partition, *texts, digest
+            self._database.execute(_ADD_FORMER, values)
 
     def delete_old(self, partition: int, key: Row | None, row: Row, *, is_applied: bool) -> None:
         """Add a delete before the start. Once it is applied, another writer may use the key."""
@@ -85,6 +90,8 @@ class History:
             execute = self._database.execute
             execute("DELETE FROM old WHERE (id, part, copies) = (?, ?, 1)", where)
             execute("UPDATE old SET copies = copies - 1 WHERE (id, part) = (?, ?)", where)
+            if key and identity != key:
+                execute("DELETE FROM old WHERE (id, part) = (?, ?)", (to_json(identity), partition))
         elif (key or row) and identity.keys() >= set(self._facts.key):
             self.add_old(partition, key, row, is_applied=False)  # its insert may have expired
 
