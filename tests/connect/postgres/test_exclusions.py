@@ -80,6 +80,13 @@ def test_exclusion_outlasts_a_swap_and_resets_until_the_column_is_named(shop):
     assert not shop.states()
 
 
+def test_reset_accepts_an_exclusion_that_has_followed_a_rename(shop):
+    shop.open(exclude_columns=("public.pay.card",)).drain()
+    shop.sql("alter table pay rename card to pan")
+    [copied] = events(shop.reset("snapshot").open().drain())
+    assert copied["after"] == {"id": 1, "note": "seen"}
+
+
 def test_exclusion_outlasts_a_dump_and_restore(shop):
     shop.open(exclude_columns=("*.card",)).drain()
     shop.sql("alter table pay rename card to pan")

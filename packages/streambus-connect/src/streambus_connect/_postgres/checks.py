@@ -9,10 +9,10 @@ from streambus_connect._postgres.catalog import read_definition
 from streambus_connect._postgres.settings import PostgresSettings, is_name, matches
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
+    from collections.abc import Iterator
 
     from streambus_connect._postgres.connection import Connection
-    from streambus_connect._postgres.tables import Table
+    from streambus_connect._postgres.publication import Publication
 
 _SERVER = """
     SELECT pg_is_in_recovery(), current_setting('wal_level'), quote_ident(rolname),
@@ -55,13 +55,14 @@ def slot_findings(connection: Connection, needed: int) -> Iterator[Finding]:
 
 
 def column_findings(
-    connection: Connection, settings: PostgresSettings, tables: Iterable[Table]
+    connection: Connection, settings: PostgresSettings, publication: Publication
 ) -> Iterator[Finding]:
     """Exclusions that do not hide what their author expects."""
     if settings.columns == ("*",) and not settings.exclude_columns:
         return
-    names = []
-    for table in tables:
+    lineage = publication.exclusions.lineage
+    names = list(lineage.aliases.values())  # these exclusions have followed a rename
+    for table in publication.tables.values():
         columns, key = read_definition(connection, table.oid)
         names += [f"{table.name}.{each.name}" for each in columns]
         for name in (f"{table.name}.{each}" for each in key):

@@ -106,7 +106,7 @@ class PostgresSource(TableSource):
             self.context.warn(each.problem)
 
     def _column_findings(self) -> Iterator[Finding]:
-        return column_findings(self._connection, self.settings, self._publication.tables.values())
+        return column_findings(self._connection, self.settings, self._publication)
 
     def read(self, limits: Limits) -> tuple[list[SourceRecord], Json]:
         self._reader.members.can_replace = self.has_markers and not self.settings.unwrap
