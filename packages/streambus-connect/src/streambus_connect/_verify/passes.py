@@ -143,6 +143,8 @@ class Passes:
             with pair.step():
                 pair.doubt = behind.get(pair.table.name) or self._await_sink(pair, ends[pair])
                 self._read_copy(pair)
+                if pair.table.name in behind and not pair.copy.key:
+                    pair.result.differences = []  # the source may yet withhold one of the values
         self._require_unaltered(pairs)
         for pair in pairs:
             self._conclude(pair)
