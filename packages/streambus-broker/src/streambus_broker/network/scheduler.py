@@ -301,7 +301,7 @@ def time_steps(
     while True:
         began_s = clock_s()
         try:
-            awaited = resume(received)
+            awaited = [resume(received)]  # a failed future must not stay in this frame
         except StopIteration as done:
             result: _ResultT = done.value
             return result
@@ -309,6 +309,6 @@ def time_steps(
             received = None  # an exception would form a reference cycle with this frame
             report(clock_s() - began_s)
         try:
-            resume, received = steps.send, (yield awaited)
+            resume, received = steps.send, (yield awaited.pop())
         except BaseException as error:  # noqa: BLE001 - the coroutine receives it
             resume, received = steps.throw, error
