@@ -667,7 +667,7 @@ class Connection(asyncio.Protocol):
         its last record with acks=0.
         """
         # The backlog is one read, and the request that this read has completed.
-        server, first = self.server, self._backlog[0]
+        server, first = self.server, cast("Frame | bytes", self._backlog[0])  # Kafka's are bytes
         size_bytes = len(first[-1] if isinstance(first, tuple) else first)
         self.hold_requests()
         server.decoding_started(size_bytes)
