@@ -133,6 +133,7 @@ class Drill:
 def overload(drill):
     before = drill.stability()
     drill.rates = [UNLIMITED] * 2
+    drill.measure(DURATION_S / 10)  # the rate rises while the clients' batches grow
     _, sustained = drill.measure(min(20, max(4, DURATION_S / 4)))
     drill.rates = [FACTOR * each for each in sustained]
     latencies_s, accepted = drill.measure(DURATION_S)
@@ -159,7 +160,7 @@ def kill_and_restart(drill):
     print(f"in sync {drill.wait(drill.is_in_sync, 'the catch-up', 180):.1f} s after the restart")
 
 
-@pytest.mark.timeout(DURATION_S + 600)
+@pytest.mark.timeout(2 * DURATION_S + 600)
 @pytest.mark.skipif(not os.environ.get("STREAMBUS_TEST_DRILLS"), reason="minutes: hatch run drills")
 def test_overload_does_not_look_like_a_failure(tmp_path):
     with ExitStack() as stack:
