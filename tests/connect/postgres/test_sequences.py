@@ -16,6 +16,7 @@ import pytest
 
 from streambus_connect._failure_points import intercepted
 from streambus_connect.errors import OutageError
+from tests.connect.commands import wait_for
 from tests.connect.postgres.driver import LARGE
 from tests.support.waiting import wait_until
 
@@ -173,9 +174,11 @@ class Sequence:
         copies, name = self.copies, self.random.choice(list(self.copies.settings))
         self.settle()
         copies.stop(name)
-        with copies.pipeline.process(copies.file(name)):
+        with copies.pipeline.process(file := copies.file(name)):
             group = partial(copies.pipeline.admin.describe_group, f"connect-{name}")
             wait_until(lambda: group().members, timeout_s=120, pause_s=0.1)
+            # A task that dies while it is starting blocks `reset` until its status expires.
+            wait_for(copies.pipeline, file, name, state="running")
             for _ in range(self.random.randint(2, 8)):
                 time.sleep(0.1)
                 self.write()
