@@ -5,10 +5,11 @@ from __future__ import annotations
 import time
 from contextlib import contextmanager
 from itertools import groupby
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import psycopg
 
+from streambus_client import RecordColumns
 from streambus_connect._plugin import Finding
 from streambus_connect._rows.tables import MigrationError, TableSink
 from streambus_connect._sql.database import Database, Table, quoted
@@ -17,7 +18,6 @@ from streambus_connect._sql.migration import Migration, set_not_null, unconstrai
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from streambus_client import RecordColumns
     from streambus_connect._plugin import Positions
     from streambus_connect._sql.ownership import Owned, Ownership
     from streambus_connect._sql.plan import Plan
@@ -56,12 +56,13 @@ def key_runs(owned: Owned, batches: list[RecordColumns]) -> list[list[RecordColu
             problem = f"a record of {owned.topic} lacks the key that its table has"
             raise MigrationError(owned.topic, Finding(problem, WAIT))
         return [batches]
-    pieces = []
+    pieces: list[RecordColumns] = []
     for batch in batches:
         stop = 0
         for _, keys in groupby(batch.keys, bool):
             start, stop = stop, stop + len(list(keys))
-            pieces.append(batch._make([*batch[:2], *(x and x[start:stop] for x in batch[2:])]))
+            columns: list[Any] = [each and each[start:stop] for each in batch[2:]]
+            pieces.append(RecordColumns(batch.topic, batch.partition, *columns))
     return [list(run) for _, run in groupby(pieces, lambda each: bool(each.keys[0]))]
 
 
