@@ -8,7 +8,7 @@ import streambus_broker
 
 STATE = {
     "advertised", "closing", "compaction_removed_bytes", "kafka_advertised",
-    "listeners", "leads_until_s",
+    "listeners", "leads_until_s", "lease_lapses",
     "may_have_strays", "retention_deleted_bytes", "rewind_failed",
 }  # fmt: skip
 
