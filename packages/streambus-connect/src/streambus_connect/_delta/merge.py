@@ -61,6 +61,12 @@ def _key_field(field: Any, rules: Rules) -> Any:
     return field
 
 
+def _count_distinct(keys: Any) -> int:
+    if keys.schema.types in ([pa.int32()], [pa.int64()], [pa.string()]):  # the usual keys, quickly
+        return len(keys.column(0).unique())
+    return len(set(map(repr, keys.to_pylist())))
+
+
 def reduce_changes(
     changes: list[Change], key: tuple[str, ...], schema: Any, rules: Rules
 ) -> tuple[Any, list[Effect]]:
@@ -93,7 +99,7 @@ def reduce_changes(
         raise
     if any(name.startswith("__delta_rs_") for name in rows.column_names[len(schema) :]):
         raise InvalidRecordError("the library reserves names that begin with __delta_rs_")
-    if effects and len(set(map(repr, rows.select(key).to_pylist()))) < len(effects):
+    if effects and _count_distinct(rows.select(key)) < len(effects):
         raise InvalidRecordError("one key has several spellings, such as 1.0 and 1.00")
     return rows, effects
 

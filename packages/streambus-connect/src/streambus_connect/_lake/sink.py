@@ -54,25 +54,23 @@ _METADATA: dict[str, tuple[Any, Callable[[Record], object]]] = {
 }
 
 
-def _pieces(batch: RecordColumns) -> Iterator[tuple[RecordColumns, float]]:
-    """Halve a large batch. Yield each piece with the share of a chunk that it fills."""
-    size_bytes = sum(map(len, filter(None, batch.values)))
-    share = max(batch.record_count / _CHUNK_RECORDS, size_bytes / _CHUNK_BYTES)
-    if share <= 1 or not (half := batch.record_count // 2):
-        yield batch, share
-        return
-    for part in (slice(half), slice(half, None)):
-        columns: list[Any] = [each and each[part] for each in batch[2:]]
-        yield from _pieces(RecordColumns(*batch[:2], *columns))
-
-
 def chunks_of(batches: list[RecordColumns]) -> list[list[RecordColumns]]:
     """Group batches, since decoded rows are large and each call to Arrow has a fixed cost."""
     chunks: dict[int, list[RecordColumns]] = {}
-    filled = 0.0
-    for piece, share in (each for batch in batches for each in _pieces(batch)):
-        chunks.setdefault(int(filled), []).append(piece)
-        filled += share
+    filled, pending = 0.0, batches[::-1]
+    while pending:
+        values = (batch := pending.pop()).values
+        size_bytes = (
+            len(values[0] or b"") if len(values) == 1 else sum(map(len, filter(None, values)))
+        )
+        share = max(len(values) / _CHUNK_RECORDS, size_bytes / _CHUNK_BYTES)
+        if share > 1 and (half := len(values) // 2):
+            for part in (slice(half, None), slice(half)):
+                columns: list[Any] = [each and each[part] for each in batch[2:]]
+                pending.append(RecordColumns(*batch[:2], *columns))
+        else:
+            chunks.setdefault(int(filled), []).append(batch)
+            filled += share
     return list(chunks.values())
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from decimal import Decimal
 from functools import cache, lru_cache
 from typing import TYPE_CHECKING, Any, TypedDict
@@ -75,6 +76,8 @@ def _parse_key(payload: bytes) -> Any:
         value = _parse(payload)
     except msgspec.DecodeError:
         return payload.decode()
+    if type(value) is dict:
+        return value
     is_json = payload.lstrip().startswith((b"{", b'"'))
     return (
         value if is_json or (type(value) is int and b"%d" % value == payload) else payload.decode()
@@ -168,6 +171,9 @@ class RowReader:
         values, invalid = [], {}
         is_registered = cache(self.is_registered)
         results = decode_payloads(payloads, self._admin, nulls=True)
+        if not any(results):
+            with suppress(*MALFORMED, msgspec.DecodeError):  # the loop finds the invalid records
+                return [None if each is None else parse(each) for each in payloads]
         for origin, payload, result in zip(origins, payloads, results, strict=True):
             if result and result.problem:
                 problem = f"cannot decode the {part} (schema {result.schema_id}): {result.problem}"
