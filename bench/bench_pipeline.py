@@ -1,7 +1,7 @@
 """``hatch run bench pipeline PYTHON``: a copy of a table, compared with an earlier release.
 
 The earlier release begins the pipeline, and then both continue it in turns, without a new snapshot.
-A rate is changes per CPU second of a connector's processes, without their start.
+A rate is changes per CPU second of a connector's processes over a backlog, without their start.
 """
 
 from __future__ import annotations
@@ -22,7 +22,8 @@ from deltalake.exceptions import TableNotFoundError
 from bench.bench_connect import FILL, ORDERS
 from bench.client import servers
 from bench.report import Report, Sample, compare, ratio_at_least
-from streambus_client import Consumer
+from streambus_client import Admin, Consumer
+from streambus_client.errors import GroupNotFoundError, TopicNotFoundError
 from tests.support.postgres import Postgres
 from tests.support.waiting import wait_until
 
@@ -47,8 +48,7 @@ class _Pipeline:
         )
         self._copy.execute(ORDERS)
         self._source.execute(ORDERS)
-        self._source.execute(FILL, (1, _STEP))
-        self._rows = _STEP
+        self._admin, self._rows = stack.enter_context(Admin(self._address)), 0
         source = {"url": urls[0], "tables": ["public.orders"], "partitions": partitions}
         sink = {"topics": [_TOPIC], "mode": "cdc", "flush_ms": 1000}
         for kind, name, settings in (
@@ -58,33 +58,48 @@ class _Pipeline:
         ):
             (self._folder / f"{name}.toml").write_text(tomli_w.dumps({kind: {name: settings}}))
 
-    def _is_copied(self) -> bool:
-        if self._copy.execute("select count(*) from orders").fetchone() == (self._rows,):
+    def _has_all(self, name: str) -> bool:
+        if name == "source":  # its offsets include commit markers
+            query = "select from pg_replication_slots where confirmed_flush_lsn >= %s::pg_lsn"
+            with suppress(TopicNotFoundError):
+                count = sum(each.latest for each in self._admin.offsets(_TOPIC))
+                return count > self._rows and self._source.execute(query, self._lsn).rowcount > 0
+        elif name == "sql":
+            return self._copy.execute("select count(*) from orders").fetchone() == (self._rows,)
+        else:
             with suppress(TableNotFoundError):
                 files = DeltaTable(self._folder / "lake").get_add_actions()
                 return sum(files["num_records"].to_pylist()) == self._rows
         return False
 
-    def _insert(self, count: int) -> None:
+    def _has_joined(self, name: str) -> bool:
+        with suppress(GroupNotFoundError):
+            return bool(self._admin.describe_group(f"connect-{name}").members)
+        return False
+
+    def insert(self, count: int) -> None:
+        """Build a backlog in the source's database."""
         for _ in range(count // _STEP):
             self._source.execute(FILL, (self._rows + 1, self._rows + _STEP))
             self._rows += _STEP
-        wait_until(self._is_copied, timeout_s=600, pause_s=0.3)
+        self._lsn = self._source.execute("select pg_current_wal_flush_lsn()").fetchone()
+
+    def catch_up(self, python: str, name: str) -> float:
+        """Run one connector to the end of its backlog, and return its CPU seconds."""
+        words = ["connect", "run", str(self._folder / f"{name}.toml"), "-b", self._address]
+        with subprocess.Popen([python, "-m", "streambus_client", *words]) as process:
+            try:
+                wait_until(lambda: self._has_joined(name), timeout_s=600, pause_s=0.05)
+                before_s = _cpu_s(process.pid)
+                wait_until(lambda: self._has_all(name), timeout_s=600, pause_s=0.3)
+                return _cpu_s(process.pid) - before_s
+            finally:
+                process.terminate()
 
     def turn(self, python: str, count: int) -> dict[str, float]:
         """Continue with one release, and return the CPU seconds of each connector."""
-        with ExitStack() as stack:
-            pids = {}
-            for file in self._folder.glob("*.toml"):
-                words = ["-m", "streambus_client", "connect", "run", str(file), "-b", self._address]
-                process = stack.enter_context(subprocess.Popen([python, *words]))
-                stack.callback(process.terminate)
-                pids[file.stem] = process.pid
-            self._insert(0)
-            self._insert(_STEP)
-            before = {name: _cpu_s(pid) for name, pid in pids.items()}
-            self._insert(count)
-            return {name: _cpu_s(pid) - before[name] for name, pid in pids.items()}
+        self.insert(count)
+        return {name: self.catch_up(python, name) for name in ("source", "sql", "delta")}
 
     def repeated_rows(self) -> int:
         """How many more records the topic has than the table has rows."""
@@ -106,6 +121,7 @@ def main(arguments: list[str]) -> int:
     releases = {"earlier release": options.python, "now": sys.executable}
     with ExitStack() as stack:
         pipeline = _Pipeline(stack, options.partitions)
+        pipeline.turn(options.python, _STEP)
         turns = [
             {name: pipeline.turn(python, options.rows) for name, python in releases.items()}
             for _ in range(options.repeats)
