@@ -186,7 +186,13 @@ class Sequence:
             for _ in range(self.random.randint(2, 8)):
                 time.sleep(0.1)
                 self.write()
+            killed = {each.client_id for each in group().members}
         copies.start(name)
+        wait_until(  # until then, `reset` counts the killed task as running
+            lambda: killed.isdisjoint(each.client_id for each in group().members),
+            timeout_s=120,
+            pause_s=0.1,
+        )
 
     def disconnect(self):
         self.copies.sql(
