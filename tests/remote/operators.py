@@ -355,7 +355,7 @@ class OperatorScenario:
         await asyncio.sleep(10)
         status, spare = await self._admin("backup_status"), self._spare
         await self._admin("stop_backup")
-        if status.last_ms < 0 or status.problem or "owner" not in self._bucket.objects:
+        if status.is_exact is None or status.problem or "owner" not in self._bucket.objects:
             return
         backup = Repository(_BACKUP, self._stores[_BACKUP], None)
         async with spare.connected():

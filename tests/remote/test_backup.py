@@ -212,6 +212,7 @@ async def test_new_records_are_saved_while_the_tier_hangs(east, west):
     assert await west.values("copy") == numbered(10, 12)
     status = await east.admin.backup_status()
     assert (status.history_records, status.is_exact) == (14, False)
+    assert (status.last_ms, status.partial_ms > 0) == (None, True)
     found = await verify(Repository(URL, east.backups, None), 1, east.random, lambda _: None)
     assert (found.problems, found.history_records) == ([], 12)
     assert "has 14 older records left" in str(await east.admin.cluster_health())

@@ -59,12 +59,14 @@ def test_new_records_are_restorable_before_a_long_local_backlog():
             await asyncio.sleep(20)
             status = await site.admin.backup_status()
             assert (status.is_exact, status.history_records > 30) == (False, True)
+            assert (status.first_ms, status.last_ms, status.partial_ms > 0) == (None, None, True)
             *copied, last = await restored("early")
             assert (copied, last) == (old[:40][: len(copied)], b"new")
             await site.admin.start_backup(URL)
             await asyncio.sleep(10)
             status = await site.admin.backup_status()
             assert (status.is_exact, status.history_records) == (True, 0)
+            assert (status.last_ms, status.partial_ms) == (status.exact_ms, None)
             assert await restored("whole") == [*old, b"new"]
 
 

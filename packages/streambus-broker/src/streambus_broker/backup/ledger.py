@@ -76,6 +76,7 @@ class BackupState:
         first_ms: The first restore point that can be restored; -1 for none.
         last_ms: The newest restore point that can be restored.
         exact_ms: The newest usable restore point without partial transactions; -1 for none.
+        lacks_history: Whether the newest restore point has a gap before a tail.
     """
 
     def __init__(self) -> None:
@@ -84,6 +85,7 @@ class BackupState:
         self.saved: dict[int, SavedRange] = {}
         self.ends: dict[int, PartitionOffsets] = {}
         self.first_ms = self.last_ms = self.exact_ms = -1
+        self.lacks_history = False
         self._epochs: dict[int, LeaderEpochs] = {}  # of the logs in `ends`
         self._epoch_start_offsets: dict[
             int, int
@@ -476,6 +478,7 @@ class BackupState:
             self.last_ms = manifest.moments[-1].time_ms
             if self.first_ms < 0:
                 self.first_ms = manifest.moments[0].time_ms
+        self.lacks_history = self.exact_ms < self.last_ms and any(map(is_tail, self._written))
 
     def _is_complete(self, restore_point: RestorePoint) -> bool:
         return all(

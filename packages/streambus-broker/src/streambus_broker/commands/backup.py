@@ -128,10 +128,12 @@ def show_status(found: BackupStatus, output: Output) -> None:
         else "nothing yet"
     )
     typer.echo(f"restore   {span}")
+    if found.partial_ms is not None:
+        typer.echo(f"partial   {_with_age(found.partial_ms)}")
     if found.is_exact is False:
         exact = "no restore point" if found.exact_ms is None else _with_age(found.exact_ms)
         typer.echo(f"exact     {exact}")
-        cause = "they lack history" if found.history_records else "a partition is offline or stuck"
+        cause = "they lack history" if found.partial_ms else "a partition is offline or stuck"
         typer.echo(f"warning   newer restore points need `restore --inexact`: {cause}")
     if found.history_records:
         typer.echo(f"history   {found.history_records} records left to copy")
@@ -197,8 +199,8 @@ def verify_backup(
     if not url:
         with open_admin(brokers, timeout_s) as admin:
             current = admin.backup_status()
-        if current.url == repository.url and current.last_ms is not None:
-            saved_ms = current.last_ms
+        if current.url == repository.url:
+            saved_ms = current.partial_ms or current.last_ms or -1
     with exit_on_backup_error(repository):
         found = asyncio.run(verify(repository, sample / 100, chance, lambda _: None, saved_ms))
     if found.problems:

@@ -109,11 +109,15 @@ class BackupApi:
         )
         first_ms, last_ms = (-1, -1) if ledger is None else (ledger.first_ms, ledger.last_ms)
         exact_ms = -1 if ledger is None else ledger.exact_ms
+        partial_ms = -1
+        if ledger is not None and ledger.lacks_history:
+            # Programs take `last_ms` as proof that all earlier records are saved.
+            first_ms, last_ms, partial_ms = min(first_ms, exact_ms), exact_ms, last_ms
         url, keep_ms, _ = state.backup
         return BackupResponse(
             0, None, url, keep_ms, first_ms, last_ms, backup_coordinator.verified_ms,
             backup_coordinator.problem, topics, backup_coordinator.restored_ms, exact_ms,
-            backup_coordinator.history_records,
+            backup_coordinator.history_records, partial_ms,
         )  # fmt: skip
 
     # --- restore -------------------------------------------------------------------------------

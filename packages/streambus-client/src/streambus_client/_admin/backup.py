@@ -25,7 +25,7 @@ class BackupStatus:
         keep_ms: how long restore points are retained; None for no limit.
         first_ms: the oldest restore point, milliseconds since 1970-01-01 UTC; None if there is no
             restore point yet.
-        last_ms: the newest restore point.
+        last_ms: the newest restore point, not counting those that lack history.
         verified_ms: the newest restore point that the brokers have verified by sampling; None if
             there is none.
         problem: why the backup is blocked; None while it runs.
@@ -36,8 +36,9 @@ class BackupStatus:
         is_exact: whether the newest restore point holds no partial transaction. False while a
             partition is offline or stuck. None without a restore point, or if the controller's
             release does not report it.
-        history_records: the older records that are still to be copied. Until
-            it is 0, restore points hold the newer records, and are inexact.
+        history_records: the older records that are still to be copied.
+        partial_ms: the newest restore point, if it holds newer records but lacks that history;
+            otherwise None. Such a restore point is inexact.
     """
 
     url: str
@@ -51,6 +52,7 @@ class BackupStatus:
     exact_ms: int | None = None
     is_exact: bool | None = None
     history_records: int = 0
+    partial_ms: int | None = None
 
 
 def alter_backup(
@@ -69,7 +71,8 @@ def alter_backup(
         _encode_limit("throttle_bytes_per_s", throttle_bytes_per_s),
     )
     response = yield from request_controller(session, request, "the backup", _error_of, deadline)
-    is_reported = response.last_ms >= 0 and response.exact_ms != _NOT_REPORTED
+    newest_ms = max(response.last_ms, response.partial_ms)
+    is_reported = newest_ms >= 0 and response.exact_ms != _NOT_REPORTED
     return BackupStatus(
         response.url,
         _none_if_negative(response.keep_ms),
@@ -80,8 +83,9 @@ def alter_backup(
         {each.topic: _none_if_negative(each.behind_records) for each in response.topics},
         _none_if_negative(response.restored_ms),
         _none_if_negative(response.exact_ms),
-        response.exact_ms == response.last_ms if is_reported else None,
+        response.exact_ms == newest_ms if is_reported else None,
         response.history_records,
+        _none_if_negative(response.partial_ms),
     )
 
 

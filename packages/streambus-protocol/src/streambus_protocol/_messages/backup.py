@@ -183,8 +183,9 @@ class BackupResponse(NamedTuple):
     oldest and the newest restore point. ``verified_ms``: the newest restore point that the brokers
     have partly read back. ``problem``: why the backup is blocked. ``restored_ms``: the newest
     restore point that passed the controller's restore test. ``exact_ms``: the newest restore point
-    without partial transactions; -2 if not reported. ``history_records``: the older records of
-    tiered partitions that are still to be copied.
+    without partial transactions; -2 if not reported. ``history_records``: the older records that
+    are still to be copied. ``partial_ms``: the newest restore point if it lacks those records;
+    ``last_ms`` is then the newest exact one.
     """
 
     error: UInt16
@@ -199,6 +200,7 @@ class BackupResponse(NamedTuple):
     restored_ms: Annotated[Int64, Since(1)] = -1
     exact_ms: Annotated[Int64, Since(2)] = -2
     history_records: Annotated[Int64, Since(3)] = 0
+    partial_ms: Annotated[Int64, Since(3)] = -1
 
 
 class RestoreRequest(NamedTuple):
