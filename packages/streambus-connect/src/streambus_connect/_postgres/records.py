@@ -63,7 +63,7 @@ def _transaction_place(stamp: bytes, now: bytes) -> tuple[int, bytes]:
     return int(source["sequence"].split('"')[1]), b"%d %d" % (source["ts_us"], envelope["ts_us"])
 
 
-def _sequence(change: Change, stamp: bytes, now: bytes) -> tuple[str, bytes]:
+def _sequence(change: Change, stamp: bytes, now: bytes) -> tuple[str, bytes | None]:
     """The header by which sinks order an unwrapped row as they would its envelope."""
     previous, times = _transaction_place(stamp, now)
     position = previous << 64 | (0 if change.op == b"r" else change.lsn)
