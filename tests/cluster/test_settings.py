@@ -184,6 +184,23 @@ def test_flushed_record_survives_a_power_loss_with_acks_1(config, wait_s):
     site.run(program, limit_s=600)
 
 
+@pytest.mark.parametrize("acks", [0, 1])
+def test_flush_ms_syncs_every_record_in_time(acks):
+    site = Site(0, brokers=1)
+
+    async def program():
+        async with site.connected():
+            await site.admin.create_topic(TOPIC, config={"flush_ms": 20})
+            tree = site.machines[1].broker.node.store.tree
+            for _ in range(5):
+                before = tree.last_sequence
+                await send(site, b"v", acks=acks)
+                await asyncio.sleep(0.02)
+                assert before < tree.durable_sequence == tree.last_sequence
+
+    site.run(program, limit_s=600)
+
+
 @pytest.mark.parametrize(("ratio", "first"), [(0.01, b"new"), (1, b"old")])
 def test_small_log_is_compacted_after_segment_ms(ratio, first):
     site = Site(0, brokers=1, retention_check_ms=500)

@@ -122,10 +122,10 @@ def append(node: Node, replica: Replica, batch: bytes | memoryview, acks: int) -
         header = read_batch_header(batch)
         if log.settings.message_timestamp_type == "append_time":
             append_time_ms = now_ms
-    if node.refused_batches.entries:
-        node.refused_batches.check(log.partition_id, produced, node.steady_s())
         if log.settings.flushes and not leader_state.followers:  # replicated logs always sync
             node.loop.call_soon(_flush, node, replica)
+    if node.refused_batches.entries:
+        node.refused_batches.check(log.partition_id, produced, node.steady_s())
     base_offset, _ = stored.append(header, batch)
     after_append(node, replica, header.length)
     done = base_offset, log.next_offset, append_time_ms, header.record_count, header.length
