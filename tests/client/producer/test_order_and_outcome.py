@@ -219,6 +219,23 @@ def test_late_copy_of_a_refused_batch_is_refused_after_the_limit_was_raised(sett
         assert site.values() == [b"next"]
 
 
+def test_late_copy_of_refused_batches_is_refused_although_they_could_share_a_write():
+    @play()
+    async def _(site):
+        await site.admin.create_topic("u", partitions=4, config={"max_message_bytes": 1000})
+        for n in range(4):
+            await site.producer.send("u", b"first", partition=n)
+        delay = site.delay()
+        futures = [await site.producer.submit("u", bytes(2000), partition=n) for n in range(4)]
+        for future in futures:
+            assert not (await future.exception()).retriable
+        await site.admin.alter_topic("u", config={"max_message_bytes": 100_000})
+        assert delay.caught
+        delay.release()
+        await asyncio.sleep(2)
+        assert site.values("u") == [b"first"]
+
+
 def test_stored_batch_is_not_split_after_the_limit_was_lowered():
     @play()
     async def _(site):

@@ -82,6 +82,7 @@ class WriteGroup:
             The partition of each batch and its index there; None if `append` must serve them.
         """
         added: list[tuple[PartitionBatches, int]] = []
+        refused = self._node.refused_batches
         try:
             for topic, partition, batch in request:
                 target = self._partitions.get((topic, partition)) or self._open(topic, partition)
@@ -97,6 +98,8 @@ class WriteGroup:
                 if producer_id != NO_PRODUCER_ID:
                     if producer_id in target.producers or log.producers.check(header) is not None:
                         break
+                    if refused.entries:
+                        refused.check(log.partition_id, header, self._node.steady_s())
                     target.producers.add(producer_id)
                 added.append((target, len(target.batches)))
                 target.batches.append((header, batch))
