@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from streambus_broker.embedded import EmbeddedBroker
+from streambus_broker.partitions import write_admission
 from streambus_protocol import kafka
 from streambus_protocol.kafka.messages.metadata import MetadataRequest
 from streambus_protocol.kafka.messages.produce import (
@@ -48,7 +49,10 @@ def test_all_records_are_stored(tmp_path: Path) -> None:
         wait_until(lambda: reader.fetch("t", wait_ms=0).high_watermark == REQUESTS)
 
 
-def test_a_request_for_metadata_between_them_loses_none(tmp_path: Path) -> None:
+@pytest.mark.parametrize("is_disk_behind", [False, True])
+def test_a_request_for_metadata_between_them_loses_none(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_disk_behind: bool
+) -> None:
     pytest.importorskip("uvloop", reason="asyncio reports no end while it is paused")
     certificates = Certificates(tmp_path / "certificates")
     config = config_for(
@@ -71,6 +75,11 @@ def test_a_request_for_metadata_between_them_loses_none(tmp_path: Path) -> None:
         writer.socket.sendall(request + between + request * REQUESTS)
         writer.socket.close()
         wait_until(lambda: connection.transport is not closed)
-        node.loop.call_soon_threadsafe(connection.release_requests)
+        with monkeypatch.context() as patch:
+            patch.setattr(type(node.store.tree), "is_near_stall", is_disk_behind)
+            patch.setattr(write_admission, "ALLOWANCE_BYTES", 10 * len(request))
+            node.loop.call_soon_threadsafe(connection.release_requests)
+            if is_disk_behind:
+                wait_until(lambda: connection.pending or not node.server.connections)
         wait_until(lambda: not node.server.connections)
         assert node.logs["t", 0].next_offset == 1 + REQUESTS

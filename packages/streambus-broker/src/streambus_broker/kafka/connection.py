@@ -338,6 +338,8 @@ class KafkaConnection(Connection):
             queue.popleft()
             if frame:
                 out.append(frame)
+        if self.sends_without_acks and out and self.transport.get_extra_info("is_draining"):
+            out.clear()  # the client has left, and a write would drop its remaining records
         super().flush()
         if self._at_in_flight_limit and len(queue) < _IN_FLIGHT_MAX:
             self._at_in_flight_limit = False
