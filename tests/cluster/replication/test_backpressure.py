@@ -5,6 +5,7 @@ from contextlib import asynccontextmanager
 
 import pytest
 
+from streambus_broker.controller.commands import CreateTopic
 from streambus_broker.testing import SimulatedCluster
 from streambus_client import AsyncAdmin, AsyncProducer
 
@@ -39,11 +40,11 @@ class Flood:
         return AsyncProducer(self.cluster.address, acks=1, random=self.cluster.random)
 
     @asynccontextmanager
-    async def running(self, producers=4):
+    async def running(self, producers=4, topic="t"):
         async def produce():
             async with self.producer() as producer:
                 while is_running:
-                    await producer.send("t", VALUE)
+                    await producer.send(topic, VALUE)
                     await asyncio.sleep(producers * len(VALUE) / (16 * MB))
 
         is_running = True
@@ -98,6 +99,27 @@ def test_small_request_overtakes_the_waiting_ones():
                     await quiet.send("t", bytes(10_000))
                 async with asyncio.timeout(0.02):  # this one does not wait at all
                     await quiet.send("t", b"quiet")
+
+    simulate(script)
+
+
+def test_partitions_with_one_follower_cannot_starve_one_with_both():
+    async def script(flood):
+        cluster, leader = flood.cluster, flood.leader
+        followers = [each for each in cluster.machines.values() if each is not leader]
+        controller = next(e for e in cluster.machines.values() if e.broker.quorum.is_controller)
+        for each in followers:
+            topic_id, replicas = bytes([each.node_id]) * 16, (leader.node_id, each.node_id)
+            command = CreateTopic(each.name, topic_id, 1, 2, {}, 100, assignments=(replicas,))
+            await controller.broker.quorum.propose(command)
+            flood.network.limit_bandwidth([(leader.name, each.name)], (3 + each.node_id) * MB)
+        await asyncio.sleep(0.5)
+        first, second = (flood.running(20, each.name) for each in followers)
+        async with first, second, flood.producer() as quiet:
+            await asyncio.sleep(0.5)
+            for _ in range(3):
+                async with asyncio.timeout(1.5):
+                    await quiet.send("t", bytes(10_000))
 
     simulate(script)
 

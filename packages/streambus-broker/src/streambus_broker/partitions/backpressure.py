@@ -3,6 +3,9 @@
 Waiting requests are served by fair queueing, so a small request overtakes large ones
 but cannot starve them. Their connections are not read meanwhile, which leaves the backlog with the
 producers. The broker's own records, such as group offsets and transaction markers, never wait.
+
+A request that waits for several followers may never find room at all of them at once. So the first
+request in a follower's queue stops waiting for that follower when a later request takes its room.
 """
 
 from __future__ import annotations
@@ -19,7 +22,7 @@ from streambus_protocol import NamedTuple
 
 if TYPE_CHECKING:
     import asyncio
-    from collections.abc import Callable
+    from collections.abc import Callable, Set
 
     from streambus_broker.partitions.leader import LeaderReplication
 
@@ -36,6 +39,7 @@ class _Waiter(NamedTuple):
     leading: LeaderReplication
     followers: list[int]
     resume: Callable[[], None]
+    granted: set[int]  # the followers for which it no longer waits
 
 
 class Backpressure:
@@ -71,6 +75,7 @@ class Backpressure:
         self._served_bytes = 0.0  # per waiting request: the virtual time of the fair queue
         self._timer: asyncio.Handle | None = None
         self._is_due = False
+        self._granted: Set[int] = frozenset()  # of the request that is being resumed
         self._small_requests = Throttle(_SMALL_BYTES_PER_S)
 
     def record_append(self, leading: LeaderReplication, size_bytes: int) -> None:
@@ -110,7 +115,7 @@ class Backpressure:
         """Whether an append has to wait. Unless it ``has_waited``, it may not overtake others."""
         if leading is None or self.congested.isdisjoint(leading.followers):
             return False
-        return not has_waited or self._is_blocked(leading)
+        return not has_waited or self._is_blocked(leading, self._granted)
 
     def exempt(self, size_bytes: int) -> bool:
         """Exempt a quiet client's request from waiting; False if it exceeds the allowance."""
@@ -119,8 +124,9 @@ class Backpressure:
         self._small_requests.consume(size_bytes)
         return True
 
-    def _is_blocked(self, leading: LeaderReplication) -> bool:
-        return not self._is_closing() and any(map(self._is_behind, leading.followers))
+    def _is_blocked(self, leading: LeaderReplication, granted: Set[int]) -> bool:
+        followers = leading.followers.keys() - granted if granted else leading.followers.keys()
+        return not self._is_closing() and any(map(self._is_behind, followers))
 
     def wait(self, leading: LeaderReplication, size_bytes: int, resume: Callable[[], None]) -> None:
         """Queue a request, and call ``resume`` when it may append to its partition."""
@@ -128,10 +134,10 @@ class Backpressure:
         followers = sorted(self.congested.intersection(leading.followers))
         self._waiter_counts.update(followers)
         finish_bytes = self._served_bytes + size_bytes
-        waiter = _Waiter(finish_bytes, self.delayed, size_bytes, leading, followers, resume)
+        waiter = _Waiter(finish_bytes, self.delayed, size_bytes, leading, followers, resume, set())
         insort(self._waiters, waiter)
         self.saturation.update(self._loop.time(), is_waiting=True)
-        if not self._is_blocked(leading):
+        if not self._is_blocked(leading, waiter.granted):
             self._serve_soon()
 
     def _is_behind(self, follower: int) -> bool:
@@ -153,21 +159,30 @@ class Backpressure:
             self._windows[follower].update(self._loop.time())
         try:
             while waiter := next(
-                (w for w in self._waiters if not self._is_blocked(w.leading)), None
+                (w for w in self._waiters if not self._is_blocked(w.leading, w.granted)), None
             ):
                 self._served_bytes += waiter.size_bytes / len(self._waiters)
+                self._grant_overtaken(waiter)
                 self._waiters.remove(waiter)
                 self._waiter_counts.subtract(waiter.followers)
                 self._refresh()
+                self._granted = waiter.granted
                 waiter.resume()
                 if self._steady_s() >= stop_s:
                     self._serve_soon()
                     break
         finally:
+            self._granted = frozenset()
             self._refresh()
             self.saturation.update(self._loop.time(), is_waiting=bool(self._waiters))
             if (self.congested or self._waiters) and self._timer is None:
                 self._timer = self._loop.call_later(_CHECK_S, self._serve_waiters)
+
+    def _grant_overtaken(self, served: _Waiter) -> None:
+        for follower in served.leading.followers:
+            first = next(each for each in self._waiters if follower in each.leading.followers)
+            if first is not served:
+                first.granted.add(follower)
 
     def _refresh(self) -> None:
         self.congested = {
