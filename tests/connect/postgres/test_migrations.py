@@ -149,6 +149,7 @@ def test_sequences_continue_after_those_of_the_source(followed):
     followed.sql("delete from copy.t; insert into t values (0)")
     pipeline.records("shop.public.t", 3)
     assert advance(file, code=7) == [(-13, -13), (2, 2), (5, 5)]
+    assert followed.sql("select setval('copy.t_id_seq', 1)") == [(1,)]  # as frameworks do
     assert "not a sql sink" in commands.connect(pipeline, "sequences", file, "shop", code=2)
 
 
