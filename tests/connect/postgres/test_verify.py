@@ -264,3 +264,31 @@ def test_verify_repairs_unwrapped_rows_and_accepts_ignored_deletes(copies):
     copies.sql("delete from t where id = 1; delete from copy.t where id = 2")
     result = verify(copies, "--repair")["copy", "t"]
     assert (result["repaired"], result["ignored_rows"], len(copies.rows("copy", "t"))) == (1, 1, 20)
+
+
+def test_repair_keeps_the_rows_of_a_source_that_is_not_compared(copies):
+    del copies.settings["lake"]
+    copies.both(TABLE)
+    copies.sql(f"{FILL}; create table u (like t including all)")
+    copies.settings["copy"]["table"] = "copy.t"
+    copies.settle("t")
+    copies.sql("delete from t where id = 1")
+    copies.settle("t")
+    copies.sql("insert into u values (1, 'v1')")  # the row has moved to another shard
+    copies.running["copy"].wait(lambda: len(copies.rows("copy", "t")) == 20)
+    copies.settings["shop"]["tables"] = ["public.t"]  # only in the file that is verified
+    assert verify(copies, "--repair", code=7)["copy", "t"]["reason"] == "shared"
+    assert len(copies.rows("copy", "t")) == 20
+
+
+def test_verify_shows_no_key_that_the_source_has_not_examined(copies):
+    del copies.settings["lake"]
+    copies.settings["shop"]["exclude_columns"] = ["public.t.card"]
+    copies.both("create table t (id int primary key, card text)")
+    copies.sql("insert into t values (1, '4111-1111-1111')")
+    copies.settle("t")
+    copies.stop()
+    copies.both("create table seen (number text primary key)")
+    copies.sql("insert into seen select card from t")
+    result = verify(copies, "--wait", "1", code=7)["copy", "seen"]
+    assert (result["missing"], result["differences"]) == (1, [])

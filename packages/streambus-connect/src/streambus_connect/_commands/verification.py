@@ -87,9 +87,10 @@ def _mark_shared(task: Task, pairs: list[Pair]) -> None:
         pair.sink.source_tables = {**pair.sink.source_tables, pair.topic: pair.table.table_id}
         with pair.step():
             names[pair] = pair.sink.describe_copy(pair.topic, pair.table).name
+            pair.is_shared = pair.sink.shares_copy(pair.topic)
     counts = Counter(names.values())
     for pair in pairs:
-        pair.is_shared = (
+        pair.is_shared |= (
             counts[names.get(pair, "")] > 1 or len(markers.by_topic.get(pair.topic, ())) > 1
         )
 

@@ -111,6 +111,10 @@ class ComparedSink(TableSink):
         """Read keys again; None if ``scan`` cannot miss or repeat a row that is being written."""
         return None
 
+    def shares_copy(self, topic: str) -> bool:  # noqa: ARG002 - for subclasses
+        """Whether the sink has written another topic to this topic's table."""
+        return False
+
     def holding_writes(self) -> AbstractContextManager[None]:
         """Make the running sink wait, if the destination has locks."""
         return nullcontext()

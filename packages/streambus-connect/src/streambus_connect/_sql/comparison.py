@@ -94,6 +94,11 @@ class ComparedSqlSink(SqlSink, ComparedSink):
             (table, files),
         )
 
+    def shares_copy(self, topic: str) -> bool:
+        """The offsets table also has the topics of sources that are not compared."""
+        with self._whole(topic) as (database, table):
+            return self._is_shared(database, topic, table)
+
     def digests(self, copy: Copy, rows: list[Row]) -> list[Digest]:
         """Convert rows as a write would. The server parses arrays much faster than objects."""
         columns = [copy.definition[0].columns[each] for each in copy.columns]

@@ -143,11 +143,17 @@ class Passes:
             with pair.step():
                 pair.doubt = behind.get(pair.table.name) or self._await_sink(pair, ends[pair])
                 self._read_copy(pair)
-                if pair.table.name in behind and not pair.copy.key:
+                if pair.table.name in behind and not self._has_examined_key(pair):
                     pair.result.differences = []  # the source may yet withhold one of the values
         self._require_unaltered(pairs)
         for pair in pairs:
             self._conclude(pair)
+
+    def _has_examined_key(self, pair: Pair) -> bool:
+        """Whether rows have a key, and the source has copied the table in its present shape."""
+        tables = {pair.table.name: pair.table}
+        unexamined = self._source.behind(stored_position(self._task), 0, tables)
+        return bool(pair.copy.key) and not unexamined
 
     def _begin(self, pairs: list[Pair]) -> None:
         self._markers.refresh()
