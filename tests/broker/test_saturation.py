@@ -2,11 +2,16 @@
 
 import asyncio
 from contextlib import ExitStack
+from functools import partial
+from http.client import HTTPConnection
 from itertools import count
+from random import Random
 from urllib.request import urlopen
 
+import pytest
 from rich.console import Console
 
+from streambus_broker.broker import Broker
 from streambus_broker.embedded import EmbeddedBroker
 from streambus_broker.network.load import ClientName
 from streambus_broker.network.steps import run_to_completion
@@ -15,7 +20,14 @@ from streambus_broker.status.saturation import SaturationMonitor
 from streambus_broker.testing import SimulatedCluster
 from streambus_client import Admin, AsyncAdmin, AsyncProducer
 from streambus_client._cli.commands.top import compare, render, take_sample
-from streambus_protocol import BrokerStatusRequest, HandshakeRequest, HealthRequest
+from streambus_protocol import (
+    BrokerStatusRequest,
+    HandshakeRequest,
+    HealthRequest,
+    ProducePartition,
+    ProduceRequest,
+    encode_batch,
+)
 from tests.broker.conftest import config_for
 from tests.broker.raw import RawClient
 from tests.broker.secured import Certificates
@@ -129,7 +141,45 @@ def test_names_of_clients_need_permissions(tmp_path):
             return [(each.user, each.client_id, each.address) for each in clients[:1]]
 
         wait_until(lambda: heaviest(admin) == [("eve", "etl", "192.0.2.1")])
-        assert heaviest(monitor) == [("", "etl", "192.0.2.1")]
+        assert heaviest(monitor) == [("", "", "")]
         assert heaviest(tenant) == []
         status = run_to_completion(running.broker.status.status(BrokerStatusRequest(False)))
     assert redact(status, lambda kind, _: kind == "cluster").load.clients[0] == ("", "", "", 1000)
+
+
+@pytest.mark.parametrize(
+    ("requests", "size_bytes"), [(1000, 1), (2, 200_000)], ids=["turn", "disk"]
+)
+def test_shutdown_appends_waiting_records_without_acks(tmp_path, monkeypatch, requests, size_bytes):
+    batch = encode_batch([bytes(size_bytes)], base_timestamp_ms=1_000)
+    request = ProduceRequest(0, 1000, (ProducePartition("t", 0, batch),))
+
+    async def main(stack):
+        async with Broker(config_for(tmp_path, shutdown_timeout_ms=120_000)) as broker:
+            client = stack.enter_context(await asyncio.to_thread(RawClient, broker.address))
+            await asyncio.to_thread(client.create_topic, "t")
+            assert not (await asyncio.to_thread(client.produce, "t", b"first")).error
+            log, (connection,) = broker.node.logs["t", 0], broker.node.server.connections
+            set_near_stall = partial(monkeypatch.setattr, type(broker.data_tree), "is_near_stall")
+            set_near_stall(size_bytes > 1)
+            connection.data_received(requests * client.encode(request))
+            assert log.next_offset < requests
+            broker.node.loop.call_later(0.05, set_near_stall, False)
+        assert log.next_offset == 1 + requests
+
+    with ExitStack() as stack:
+        asyncio.run(main(stack))
+
+
+def test_http_requests_of_one_connection_share_an_allowance(monkeypatch):
+    with ExitStack() as stack:
+        running = stack.enter_context(EmbeddedBroker(http="127.0.0.1:0", http_api=True))
+        stack.enter_context(Admin(running.address)).create_topic("t", partitions=1)
+        client, node = HTTPConnection(running.http_address, timeout=60), running.broker.node
+        stack.callback(client.close)
+        monkeypatch.setattr(type(node.store.tree), "is_near_stall", True)
+        headers = {"Content-Type": "application/octet-stream"}
+        for must_wait in (False, True):
+            client.request("POST", "/v1/topics/t/records", Random(1).randbytes(100_000), headers)
+            assert b"written" in client.getresponse().read()
+            assert (node.write_admission.saturation.total_s(node.loop.time()) > 0) == must_wait

@@ -103,6 +103,33 @@ def test_small_request_overtakes_the_waiting_ones():
     simulate(script)
 
 
+def test_long_waits_neither_duplicate_nor_reorder_records():
+    async def script(flood):
+        async def produce():
+            async with flood.producer() as producer:
+                return [(await producer.send("t", e)).offset for e in (bytes(900_000), b"next")]
+
+        flood.limit(4 * MB)
+        offsets = await asyncio.gather(*(produce() for _ in range(25)))
+        await asyncio.sleep(3.0)
+        assert flood.replica.stored.log.next_offset == 50
+        assert all(first < second for first, second in offsets)
+
+    simulate(script)
+
+
+def test_refused_large_request_is_not_starved_by_small_ones():
+    async def script(flood):
+        flood.limit(4 * MB)
+        async with flood.running(producers=20), flood.producer() as large:
+            await asyncio.sleep(0.5)
+            async with asyncio.timeout(8.0):
+                await large.send("t", bytes(900_000))
+        assert flood.leader.broker.handlers.produce.rejected
+
+    simulate(script)
+
+
 def test_partitions_with_one_follower_cannot_starve_one_with_both():
     async def script(flood):
         cluster, leader = flood.cluster, flood.leader

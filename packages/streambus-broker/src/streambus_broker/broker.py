@@ -222,8 +222,9 @@ class Broker(BrokerAliases):
         if kind is GeneratorExit:  # the event loop closed first
             return None
         with anyio.CancelScope(shield=True):
+            left_s = await self._serve_waiting_requests(self.config.shutdown_timeout_ms / 1000)
             await self._transfer_leaderships()
-            await self._drain()
+            await self._drain(left_s)
         if error is None or isinstance(error, asyncio.CancelledError):
             return await self._stack.__aexit__(kind, error, trace)
         await self._stack.aclose()  # a task group would wrap the block's own error
@@ -511,6 +512,25 @@ class Broker(BrokerAliases):
 
     # --- the end -------------------------------------------------------------------------------
 
+    async def _serve_waiting_requests(self, timeout_s: float) -> float:
+        """Serve the requests that overload has delayed, and return the rest of the timeout.
+
+        Only a leader can append them, and a producer with acks=0 does not resend.
+        """
+
+        def is_done() -> bool:
+            return self.failed.is_set() or not (
+                self.handlers.produce.waiting_without_acks
+                or any(e.is_held and e.flow.waiting for e in self.node.server.connections)
+            )
+
+        if is_done():
+            return timeout_s
+        deadline_s = self.node.loop.time() + timeout_s
+        with anyio.move_on_after(timeout_s / 2):
+            await _poll_until(is_done)
+        return max(deadline_s - self.node.loop.time(), timeout_s / 2)
+
     async def _transfer_leaderships(self) -> None:
         """Hand over the controller role and the leaderships before shutting down."""
         if self.failed.is_set():
@@ -531,8 +551,8 @@ class Broker(BrokerAliases):
                     await self.quorum.server.transfer_leadership(node_id)
                     return
 
-    async def _drain(self) -> None:
-        """Finish the accepted requests, within ``shutdown_timeout_ms``."""
+    async def _drain(self, timeout_s: float) -> None:
+        """Finish the accepted requests, within ``timeout_s``."""
         node = self.node
         server = node.server
         node.closing = True
@@ -542,7 +562,7 @@ class Broker(BrokerAliases):
         self.coordinators.close()
         node.server.due.extend(node.waits.pop_all())
         server.complete_ready_fetches()
-        with anyio.move_on_after(self.config.shutdown_timeout_ms / 1000):
+        with anyio.move_on_after(timeout_s):
             # Do not wait for followers' long polls: new ones would keep coming.
             await _poll_until(lambda: server.pending <= node.fetch_sessions.waiting_count)
             await _poll_until(lambda: not self.http_counters.pending_writes)

@@ -61,14 +61,24 @@ class Flow:
         idle_since_s: When it last ran.
         is_exempt: Whether it runs without queueing.
         waiting: The callbacks that wait for a turn, oldest first.
+        credit_bytes: The progress that its expired requests made in the queue of `Backpressure`.
     """
 
-    __slots__ = ("credit_s", "idle_since_s", "is_exempt", "task_s", "turn_s", "used_s", "waiting")
+    __slots__ = (
+        "credit_bytes",
+        "credit_s",
+        "idle_since_s",
+        "is_exempt",
+        "task_s",
+        "turn_s",
+        "used_s",
+        "waiting",
+    )
 
     def __init__(self, credit_s: float = _CREDIT_S_MAX) -> None:
         self.credit_s = credit_s
         self.used_s = self.task_s = self.idle_since_s = 0.0
-        self.turn_s = 0.0
+        self.turn_s = self.credit_bytes = 0.0
         self.is_exempt = False
         self.waiting: list[Callable[[], None]] = []
 

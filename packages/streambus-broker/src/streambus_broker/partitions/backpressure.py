@@ -6,6 +6,9 @@ producers. The broker's own records, such as group offsets and transaction marke
 
 A request that waits for several followers may never find room at all of them at once. So the first
 request in a follower's queue stops waiting for that follower when a later request takes its room.
+
+A request that reaches its deadline leaves its progress in the queue to its connection. Otherwise
+every retry would start at the back, and small requests could starve a large one.
 """
 
 from __future__ import annotations
@@ -24,6 +27,7 @@ if TYPE_CHECKING:
     import asyncio
     from collections.abc import Callable, Set
 
+    from streambus_broker.network.scheduler import Flow
     from streambus_broker.partitions.leader import LeaderReplication
 
 _CHECK_S = 0.05
@@ -40,6 +44,8 @@ class _Waiter(NamedTuple):
     followers: list[int]
     resume: Callable[[], None]
     granted: set[int]  # the followers for which it no longer waits
+    flow: Flow
+    deadline_s: float
 
 
 class Backpressure:
@@ -128,13 +134,25 @@ class Backpressure:
         followers = leading.followers.keys() - granted if granted else leading.followers.keys()
         return not self._is_closing() and any(map(self._is_behind, followers))
 
-    def wait(self, leading: LeaderReplication, size_bytes: int, resume: Callable[[], None]) -> None:
-        """Queue a request, and call ``resume`` when it may append to its partition."""
+    def wait(
+        self,
+        leading: LeaderReplication,
+        size_bytes: int,
+        resume: Callable[[], None],
+        flow: Flow,
+        deadline_s: float,
+    ) -> None:
+        """Queue a request, and call ``resume`` when it may append, or else at its deadline."""
         self.delayed += 1
         followers = sorted(self.congested.intersection(leading.followers))
         self._waiter_counts.update(followers)
-        finish_bytes = self._served_bytes + size_bytes
-        waiter = _Waiter(finish_bytes, self.delayed, size_bytes, leading, followers, resume, set())
+        credit_bytes = min(flow.credit_bytes, size_bytes)
+        flow.credit_bytes -= credit_bytes
+        finish_bytes = self._served_bytes + size_bytes - credit_bytes
+        waiter = _Waiter(
+            finish_bytes, self.delayed, size_bytes, leading, followers, resume, set(), flow,
+            deadline_s,
+        )  # fmt: skip
         insort(self._waiters, waiter)
         self.saturation.update(self._loop.time(), is_waiting=True)
         if not self._is_blocked(leading, waiter.granted):
@@ -171,12 +189,22 @@ class Backpressure:
                 if self._steady_s() >= stop_s:
                     self._serve_soon()
                     break
+            self._expire_waiters()
         finally:
             self._granted = frozenset()
             self._refresh()
             self.saturation.update(self._loop.time(), is_waiting=bool(self._waiters))
             if (self.congested or self._waiters) and self._timer is None:
                 self._timer = self._loop.call_later(_CHECK_S, self._serve_waiters)
+
+    def _expire_waiters(self) -> None:
+        self._granted, now_s = frozenset(), self._loop.time()
+        for waiter in [each for each in self._waiters if now_s >= each.deadline_s]:
+            self._waiters.remove(waiter)
+            self._waiter_counts.subtract(waiter.followers)
+            left_bytes = max(waiter.finish_bytes - self._served_bytes, 0)
+            waiter.flow.credit_bytes += waiter.size_bytes - left_bytes
+            waiter.resume()
 
     def _grant_overtaken(self, served: _Waiter) -> None:
         for follower in served.leading.followers:

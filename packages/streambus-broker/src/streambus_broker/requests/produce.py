@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from contextlib import suppress
 from functools import partial
 from types import MappingProxyType
@@ -25,6 +26,7 @@ from streambus_protocol import (
     BATCH_HEADER_BYTES,
     COORDINATION_TOPIC,
     KAFKA_MAGIC,
+    NO_PRODUCER_ID,
     ApiKey,
     Enlistment,
     ErrorCode,
@@ -56,6 +58,7 @@ _PRODUCE = ApiKey.PRODUCE
 _ACKS = frozenset((ACKS_LEADER, ACKS_ALL, ACKS_NONE))
 _STALL_RETRY_S = 0.002
 _TIMEOUT_MS = 10_000  # the longest wait for a write stall before a request gets TOO_BUSY
+_FOLLOWER_WAIT_S_MAX = 2.0  # after 3 s without a response, a native client resends
 _MAGIC_AT, _FLAGS_AT, _PRODUCER_AT = 24, 27, 56  # byte positions in a batch (flags: the low byte)
 _EPOCH_AT = _PRODUCER_AT + 12
 _UNGROUPED_PRODUCERS = 8  # for fewer producers per sync, a `WriteGroup` saves no time
@@ -89,6 +92,7 @@ class _PendingProduce:
         is_grouped: Whether its batches are many and small, so that they should share a write.
         stall_deadline_s: When the request stops waiting for storage; None until its first stall.
             After a stall, the request is abandoned when its connection closes.
+        follower_deadline_s: When the request stops waiting for followers.
     """
 
     deferred: DeferredResponse | None = None
@@ -96,6 +100,7 @@ class _PendingProduce:
     congested: LeaderReplication | None = None
     stalled = is_grouped = False
     stall_deadline_s: float | None = None
+    follower_deadline_s = math.inf
 
     def __init__(self, call: Call, request: ProduceRequest) -> None:
         self.call = call
@@ -125,11 +130,13 @@ class ProduceApi:
         record_bytes: Bytes of batches appended.
         rejected: Batches refused, by error code.
         stalled: Requests that had to wait until storage caught up.
+        waiting_without_acks: The requests with acks=0 that wait to be appended.
     """
 
     def __init__(self, node: Node, add_to_transaction: AddToTransaction) -> None:
         self.batches = self.records = self.record_bytes = self.stalled = 0
         self.rejected: dict[int, int] = {}
+        self.waiting_without_acks: set[_PendingProduce] = set()
         self._node = node
         self._add_to_transaction = add_to_transaction
         self._deadlines = Deadlines(node.loop)
@@ -167,9 +174,7 @@ class ProduceApi:
         admission, flow = self._node.write_admission, call.connection.flow
         if not admission.admits(flow, call.size_bytes, needs_sync=request.acks == ACKS_ALL):
             admission.wait(flow, call.size_bytes, partial(self._resume, pending))
-            call.body = b""
-            pending.deferred = DeferredResponse(call)
-            call.connection.hold_requests()
+            self._begin_wait(pending)
             return None
         if request.acks == ACKS_ALL and self._joins_group(call):
             pending.deferred = DeferredResponse(call)
@@ -179,9 +184,7 @@ class ProduceApi:
         if pending.is_grouped:
             self._write_group([pending])
         if not self._append_all(pending):
-            call.body = b""  # the request has its own copy of the batches
-            pending.deferred = DeferredResponse(call)
-            call.connection.hold_requests()
+            self._begin_wait(pending)
             self._resume_later(pending)
             return None
         if call.body and len(pending.results) == len(pending.appended) == 1:
@@ -327,6 +330,7 @@ class ProduceApi:
                 replica = node.replicas[log.partition_id]
                 leading = replica.leading
                 if may_wait and backpressure.must_wait(leading, has_waited=has_waited):
+                    self._check_follower_deadline(pending)
                     pending.congested = leading
                     return False
                 offset, end, time_ms, count, size_bytes = append(node, replica, batch, request.acks)
@@ -344,6 +348,26 @@ class ProduceApi:
             pending.appended.append((len(results), replica, leading, end))
             results.append((0, None, offset, time_ms, log.stored_start_offset))
         return True
+
+    def _begin_wait(self, pending: _PendingProduce) -> None:
+        """Defer the response, and hold the connection's next requests until `_release`."""
+        call = pending.call
+        call.body = b""  # the request has its own copy of the batches
+        pending.deferred = DeferredResponse(call)
+        call.connection.hold_requests()
+        if pending.request.acks == ACKS_NONE:
+            self.waiting_without_acks.add(pending)
+        self._set_follower_deadline(pending)
+
+    def _set_follower_deadline(self, pending: _PendingProduce) -> None:
+        if pending.follower_deadline_s == math.inf and _is_duplicated_by_long_wait(pending):
+            pending.follower_deadline_s = self._node.loop.time() + _FOLLOWER_WAIT_S_MAX
+
+    def _check_follower_deadline(self, pending: _PendingProduce) -> None:
+        self._set_follower_deadline(pending)
+        if self._node.loop.time() >= pending.follower_deadline_s:
+            detail = "a follower is too far behind, so the batch was not appended; try again"
+            raise RefusedError(ErrorCode.TOO_BUSY, detail)
 
     def _is_exempt(self, pending: _PendingProduce) -> bool:
         """Whether a request is appended although a follower is too far behind."""
@@ -391,13 +415,16 @@ class ProduceApi:
         The delay slows down a producer that is faster than the disk, without returning an error.
         The producer's later requests are held until this request is appended.
         """
-        defer = partial(self._node.server.scheduler.defer, pending.call.connection.flow)
+        flow = pending.call.connection.flow
+        defer = partial(self._node.server.scheduler.defer, flow)
         if (leading := pending.congested) is not None:
             pending.congested = None
             sizes = [len(each.batch) for each in pending.request.partitions[len(pending.results) :]]
             size_bytes = max(sizes[0], min(sum(sizes), _YIELD_BYTES))
             resume = partial(self._resume, pending, has_waited=True)
-            self._node.backpressure.wait(leading, size_bytes, resume)
+            self._node.backpressure.wait(
+                leading, size_bytes, resume, flow, pending.follower_deadline_s
+            )
         elif pending.stalled:
             pending.stalled = False
             self._node.loop.call_later(_STALL_RETRY_S, defer, partial(self._resume, pending))
@@ -422,6 +449,7 @@ class ProduceApi:
         if response is not None:
             pending.deferred.respond(response)
         elif pending.request.acks == ACKS_NONE:
+            self.waiting_without_acks.discard(pending)
             pending.deferred.drop()
         connection.release_requests()
         connection.server.flush_soon()
@@ -505,6 +533,22 @@ class ProduceApi:
         else:
             delayed.wait_for_sync()
         return None
+
+
+def _is_duplicated_by_long_wait(pending: _PendingProduce) -> bool:
+    """Whether a request comes from a native producer that expects acks and is not idempotent.
+
+    It has one batch of a partition in flight, so a refusal cannot reorder its records. Kafka
+    producers may have several, and they wait for their whole request timeout.
+    """
+    call, request = pending.call, pending.request
+    is_remote_client = call.connection.is_handshake_done and not call.connection.is_peer
+    if request.acks == ACKS_NONE or call.validated_logs or not is_remote_client:
+        return False
+    return any(
+        int.from_bytes(each.batch[_PRODUCER_AT : _PRODUCER_AT + 8], signed=True) == NO_PRODUCER_ID
+        for each in request.partitions
+    )
 
 
 def _has_many_small_batches(call: Call, request: ProduceRequest) -> bool:

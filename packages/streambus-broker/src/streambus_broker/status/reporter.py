@@ -215,8 +215,8 @@ def redact(
 ) -> BrokerStatusResponse:
     """Blank the names of topics, groups and users that the caller may not describe.
 
-    ``may_describe`` takes a kind of resource and a name. Partitions and conditions remain. The ids
-    and addresses of clients are shown to callers who can read them in every group's description.
+    ``may_describe`` takes a kind of resource and a name. Partitions and conditions remain. A
+    client's id and address need the permissions to describe its user and the group ``*``.
     """
     is_shown, hidden = cache(may_describe), PartitionName("", -1)
 
@@ -241,7 +241,10 @@ def redact(
 
     conditions = tuple(e._replace(detail=detail_of(e)) for e in redacted(status.conditions))
     if (load := status.load) is not None:
-        clients = [e if is_shown("user", e.user) else e._replace(user="") for e in load.clients]
+        clients = [
+            e if is_shown("user", e.user) else e._replace(user="", client_id="", address="")
+            for e in load.clients
+        ]
         if not is_shown("group", "*"):
             clients = [each._replace(client_id="", address="") for each in clients]
         load = load._replace(clients=tuple(clients))

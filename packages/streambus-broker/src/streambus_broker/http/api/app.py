@@ -99,6 +99,7 @@ class RecordsApi:
         return None
 
     async def _write(self, gateway: Gateway, request: Request) -> Response:
+        gateway.connection.flow = request.scope["state"]["flow"]  # for one allowance in overload
         write, config = Write(gateway), self._config
         media_type = _media_type(request.headers)
         bytes_max = config.request_bytes_max
