@@ -39,6 +39,25 @@ def test_migration_that_changes_rows_copies_the_table_again(shop):
         assert not shop.states(), migration
 
 
+@pytest.mark.parametrize("is_drop_seen", [True, False])
+def test_column_that_was_filled_under_a_former_name_is_not_taken_for_empty(shop, is_drop_seen):
+    shop.sql(TABLE, "insert into t values (1, 'old')")
+    shop.open(snapshot_on_change=False).drain()
+    shop.sql("update t set v = 'last'; alter table t drop v")
+    if is_drop_seen:
+        shop.open().drain()
+        assert not shop.states()
+    shop.sql("alter table t add v text; update t set v = 'new'")
+    if not is_drop_seen:
+        shop.drain()  # the change has only known names
+    shop.sql("alter table t rename v to w")
+    shop.open().drain()
+    shop.open().drain()
+    assert shop.states() == [("public.t", "stale", "alter")]
+    assert_replays(shop, shop.reset("snapshot", "public.t").open().drain())
+    assert not shop.states()
+
+
 def test_migration_that_changes_no_row_copies_nothing(shop):
     shop.sql(PARTITIONED)
     shop.open(exclude_columns=("*.pin",)).drain()

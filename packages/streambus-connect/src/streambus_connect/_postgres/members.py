@@ -207,6 +207,7 @@ class Members:
         if drift.has_new_keys:
             member.miss("key")
         if not drift.has_new_values:
+            member.uncopied += drift.added
             return
         is_repairable = member.missed in (None, "emptied", "detach")
         is_wanted = settings.snapshot and settings.snapshot_on_change and is_repairable
@@ -233,6 +234,7 @@ class Members:
         for cursor in (position.cursor, position.suspended):
             if cursor and cursor.table == name:
                 cursor.order = ""  # which no key has, so the copy starts over
+        member.uncopied = ()
         position.tables[name] = member  # a new object ends a round whose snapshot may be older
 
     def _forget_dropped(self) -> None:

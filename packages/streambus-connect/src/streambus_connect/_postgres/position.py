@@ -77,6 +77,7 @@ class Member(Struct, omit_defaults=True):
         keeps_rows: Whether sinks may keep rows that were truncated or detached. Only a requested
             snapshot removes those.
         shape: Its packed `Shape` at the last look at the catalog.
+        uncopied: The numbers of the columns that were added without a copy of the table.
     """
 
     oid: int
@@ -87,6 +88,7 @@ class Member(Struct, omit_defaults=True):
     basic_missed: _BasicMissed | None = field(default=None, name="missed")
     keeps_rows: bool = False
     shape: str | None = None
+    uncopied: tuple[int, ...] = ()
 
     def miss(self, event: Missed) -> None:
         """Record an event, unless a more serious one is recorded."""

@@ -403,9 +403,8 @@ class Reader:
             self.members.miss(name, "omitted")
             self._reconcile_at = -math.inf
             return None
-        shape = self._position.tables[name].shape if name in self._position.tables else None
-        if shape and not has_had(shape, self._unknown(relation) - hidden):
-            self.members.miss(name, "alter")  # a column was added, and renamed before it was seen
+        if self._has_unseen_name(name, relation, hidden):
+            self.members.miss(name, "alter")
             self._reconcile_at = -math.inf
         database, topic = connection.database, self._publication.topic(name)
         form = TableFormat(settings, context, database, topic, relation, definition, types, hidden)
@@ -413,6 +412,16 @@ class Reader:
         if (table := self._publication.tables.get(name)) and table.layout.key != definition.key:
             self._reconcile_at = -math.inf  # sinks may lack rows until the table is copied again
         return form
+
+    def _has_unseen_name(self, name: str, relation: Relation, hidden: set[str]) -> bool:
+        """Whether a column may have been added, and renamed before the source saw it."""
+        member, unknown = self._position.tables.get(name), self._unknown(relation) - hidden
+        if not (member and member.shape and unknown):
+            return False
+        fields = self._publication.catalog[relation.oid].layout.fields
+        uncopied = {each.name for each in fields if each.number in member.uncopied}
+        absent = uncopied - {each.name for each in relation.columns}
+        return bool(absent) or not has_had(member.shape, unknown)
 
     def _unknown(self, relation: Relation) -> set[str]:
         """The columns that the relation's table lacked at the last look at the catalog."""

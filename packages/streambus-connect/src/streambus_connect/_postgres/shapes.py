@@ -91,12 +91,14 @@ class Drift(NamedTuple):
         has_new_keys: Whether a row's next record might not replace its earlier ones.
         has_lost_partition: Whether a partition was detached or dropped.
         replaced: The partitions with new files that no altered column explains.
+        added: The numbers of the columns that the earlier shape lacks.
     """
 
     has_new_values: bool
     has_new_keys: bool
     has_lost_partition: bool
     replaced: list[int]
+    added: tuple[int, ...]
 
 
 def _checksum(*facts: object) -> int:
@@ -163,14 +165,15 @@ class Published:
         replaced = [x for x, file in now.files.items() if then.files.get(x, file) != file]
         is_converted = bool(replaced) and now.altered != then.altered
         filled = {x.name for each in self._parts for x in each.fields if x.is_filled}
+        added = [each for each in self._fields if _identity(each) not in known]
+        has_dropped = bool(unseen or known.difference(map(_identity, self._layout.fields)))
         has_new_column = any(
             each.number <= then.width
             or each.name in filled
             or each.generated
-            or unseen  # a column that was added and dropped since may have had this name
+            or has_dropped  # records may have one name for this column and a dropped one
             or _name(each) in used  # sinks may still have the values of a dropped column
-            for each in self._fields
-            if _identity(each) not in known
+            for each in added
         )
         is_relabelled = self._is_relabelled(then)
         former = {column: (kind, altered) for column, kind, altered in then.key}
@@ -189,6 +192,7 @@ class Published:
             has_new_keys=has_new_keys,
             has_lost_partition=not then.files.keys() <= now.files.keys(),
             replaced=[] if is_explained else [x for x in replaced if x != self._layout.oid],
+            added=tuple(each.number for each in added),
         )
 
     def _is_relabelled(self, then: Shape) -> bool:
