@@ -111,7 +111,7 @@ MIGRATIONS = [
 
 class Sequence:
     def __init__(self, copies, postgres, seed):
-        self.postgres, self.has_replaced = postgres, False
+        self.postgres = postgres
         self.copies, self.random, self.count = copies, Random(seed), 0
         self.tables = self.random.sample(list(TABLES), 2)
         self.points_left, self.follows = 0, seed % 2 == 1
@@ -142,12 +142,9 @@ class Sequence:
         random, other = self.random, other and not self.follows
         values = {"t": random.choice(self.tables), "i": number or random.randrange(1000)}
         text = statement.format(a=random.randrange(10), b=random.randrange(10), **values)
-        if self.has_replaced and "rename v" in text:  # the copy's v may still be the former column
-            other = None
         with suppress(psycopg.IntegrityError, psycopg.DataError, psycopg.ProgrammingError):
             self.copies.sql(text)
             print(text[:150], "(in both)" * bool(other))
-            self.has_replaced |= "add v text" in text
             if other:
                 self.copies.sql(f"set local search_path = copy; {text}")
             return True
@@ -164,7 +161,6 @@ class Sequence:
 
     def settle(self):
         self.copies.settle(*self.tables)
-        self.has_replaced = False
 
     def build_backlog(self):
         self.copies.stop(name := self.random.choice(list(self.copies.settings)))
