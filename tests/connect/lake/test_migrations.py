@@ -106,6 +106,14 @@ def test_existing_table_keeps_its_types_and_the_users_columns(lake):
     assert lake.rows() == [{"id": 1, "a": "x", "note": "y", "day": "2026-01-02Z"}]
 
 
+def test_rename_does_not_replace_the_users_column(lake):
+    write_deltalake(lake.root / "t", pa.table({"id": [1], "a": ["x"], "note": ["y"]}))
+    migrate(lake, a="text")
+    with pytest.raises(MigrationError, match="your column note"):
+        migrate(lake, note="text", former=("a",), is_replaced=True)
+    assert lake.rows() == [{"id": 1, "a": "x", "note": "y"}]
+
+
 def test_changed_partition_column_pauses_the_topic(lake):
     DeltaTable.create(lake.root / "t", pa.schema({"id": "int64", "a": "string"}), partition_by="a")
     migrate(lake, a="text")

@@ -48,6 +48,7 @@ class Plan(NamedTuple):
         definition: The definition to store.
         kept: The columns that remain although the source has dropped them.
         blocked: The columns that need a snapshot. The plan is void if there are any.
+        foreign: Other writers' columns whose names the source now uses. They void the plan too.
     """
 
     schema: Any
@@ -56,6 +57,7 @@ class Plan(NamedTuple):
     definition: TableDefinition
     kept: list[str]
     blocked: list[str]
+    foreign: list[str]
 
     def apply(self, batch: Any) -> Any:
         """Give stored rows the new columns."""
@@ -149,7 +151,7 @@ def plan(
             fields[name] = (
                 from_schema(pa.field(name, wanted)) if given is None else given.with_name(name)
             )
-    kept, taken = [], {each.lower() for each in definition.names}
+    kept, foreign, taken = [], [], {each.lower() for each in definition.names}
     for name, field in left.items():
         is_dropped = name in last.names or name in definition.former
         is_declared = name.lower() in declared
@@ -161,6 +163,8 @@ def plan(
         else:  # the source has added and dropped it between two looks at its catalog
             drops = is_replaced and _is_own(field)
         if name.lower() in taken:
+            is_ours = drops or is_exclusive or is_dropped or is_declared or _is_own(field)
+            foreign += [] if is_ours else [name]
             blocked += [] if drops or is_replaced else [name]
         elif not drops:
             fields[name], origins[name] = field, name
@@ -174,4 +178,5 @@ def plan(
         definition=replace(definition, key=(*definition.key, *(x for x in last.key if x in kept))),
         kept=kept,
         blocked=blocked,
+        foreign=foreign,
     )

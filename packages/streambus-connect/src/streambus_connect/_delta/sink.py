@@ -157,6 +157,9 @@ class DeltaSink(LakeSink, TableSink):
             options = {"is_replaced": is_replaced, "is_exclusive": self.settings.exclusive}
             found = plan(stored, table.definition(), definition, self._declared, **options)
             again = "set exclusive = true if nothing else writes the table, and request a snapshot"
+            if found.foreign:
+                problem = f"the source needs the name of your column {found.foreign[0]} in {root}"
+                raise MigrationError(topic, Finding(problem, f"rename that column, or {again}"))
             if found.blocked:
                 problem = f"the stored values of {found.blocked[0]} in {root} do not fit its source"
                 raise MigrationError(topic, Finding(problem, again))
