@@ -29,3 +29,15 @@ def test_only_a_state_that_the_source_had_is_correct(source, copy, changes, is_e
     for each in changes:
         evidence.add(each and hashes(each))
     assert evidence.explains(has_key=True) == is_explained
+
+
+@pytest.mark.parametrize(
+    ("changes", "counts"),
+    [(["kab"] * 3, [5, 6, 7, 8]), ([None] * 2, [3, 4, 5]), ([None, "kab"], [4, 5, 6])],
+)
+def test_without_a_key_inserts_explain_no_loss_and_deletes_no_surplus(changes, counts):
+    for count in range(10):
+        evidence = Evidence(Suspect("[1]", 5, count, hashes("kab"), hashes("kab")))
+        for each in changes:
+            evidence.add(each and hashes(each))
+        assert evidence.explains(has_key=False) == (count in counts)

@@ -46,7 +46,7 @@ class Evidence:
 
     def __init__(self, suspect: Suspect) -> None:
         self._suspect = suspect
-        self.changes, self._was_deleted, self._has_agreed = 0, False, False
+        self.changes, self._deletes, self._has_agreed = 0, 0, False
         pairs = enumerate(zip(suspect.expected, suspect.found, strict=True))
         self.unseen = {index for index, (x, y) in pairs if x != y or x is None}
 
@@ -54,7 +54,7 @@ class Evidence:
         """Note a row that a change has written, or with None a delete."""
         self.changes += 1
         if version is None:
-            self._was_deleted = True
+            self._deletes += 1
             return
         found = self._suspect.found
         self._has_agreed |= _agrees(version, found)
@@ -64,9 +64,9 @@ class Evidence:
         """Whether the copy holds a state that the source has had during the pass."""
         _, expected_count, found_count, expected, found = self._suspect
         if not has_key:
-            return abs(found_count - expected_count) <= self.changes
+            return -self._deletes <= found_count - expected_count <= self.changes - self._deletes
         if found_count == 0:
-            return self._was_deleted or not expected_count
+            return self._deletes > 0 or not expected_count
         return found_count == 1 and not self.unseen and (self._has_agreed or expected == found)
 
 
