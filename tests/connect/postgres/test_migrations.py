@@ -153,6 +153,24 @@ def test_sequences_continue_after_those_of_the_source(followed):
     assert "not a sql sink" in commands.connect(pipeline, "sequences", file, "shop", code=2)
 
 
+def next_values(copies, *tables, code=0):
+    wait_until_equal(copies, *tables)
+    pipeline, sinks = copies.pipeline, dict(copies.settings)
+    file = pipeline.file("all", sources={"shop": sinks.pop("shop")}, sinks=sinks)
+    commands.wait_for(pipeline, file, "copy", lag=0)
+    return [x["after"] for x in commands.rows(pipeline, "sequences", file, "copy", code=code)]
+
+
+def test_shared_sequence_does_not_become_independent_identities(followed):
+    followed.sql("create table a (id serial primary key); create table b (like a including all)")
+    followed.sql("insert into a default values; insert into b default values")
+    assert next_values(followed, "a", "b", code=7) == [None, None]
+    followed.sql("create sequence copy.s")
+    for name in "ab":
+        followed.sql(f"alter table copy.{name} alter id set default nextval('copy.s')")
+    assert next_values(followed, "a", "b") == [3, 3]
+
+
 def test_ordinary_role_copies_all_types_after_the_remedies_of_check(followed, postgres):
     values = [x for x in (*samples.COMMON, *samples.LOSSY, *samples.OTHER) if x[0] != "regtype"]
     followed.sql(f"{samples.create(values)}; {samples.insert(values)}")

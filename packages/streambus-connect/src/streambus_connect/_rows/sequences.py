@@ -7,6 +7,7 @@ from msgspec import Struct
 SEQUENCES = """
     SELECT n.nspname AS schema, t.relname AS table, attname AS column, t.oid,
         seqrelid::regclass::text AS name, seqincrement AS increment,
+        count(*) FILTER (WHERE NOT t.relispartition) OVER (PARTITION BY seqrelid) > 1 AS is_shared,
         CASE WHEN has_sequence_privilege(seqrelid, 'SELECT, USAGE')
             THEN coalesce(pg_sequence_last_value(seqrelid), seqstart - seqincrement) END AS last
     FROM (
@@ -31,6 +32,7 @@ class Sequence(Struct):
         oid: The table's OID.
         name: The sequence's name as SQL.
         increment: Its step, which may be negative.
+        is_shared: Whether it supplies other columns too, apart from those of partitions.
         last: The value before its next one; None without the privilege to read it.
     """
 
@@ -40,4 +42,5 @@ class Sequence(Struct):
     oid: int
     name: str
     increment: int
+    is_shared: bool
     last: int | None

@@ -60,7 +60,8 @@ class SequencedSqlSink(SqlSink):
         columns = owned.definition.columns if owned and owned.is_created else ()
         lacking = table.columns.keys() - {each.column for each in found}
         for name in (x.name for x in columns if x.is_serial and x.name in lacking):
-            if table.columns[name].base not in _INTEGERS or not table.columns[name].is_required:
+            column, is_shared = table.columns[name], name in sources and sources[name].is_shared
+            if is_shared or column.base not in _INTEGERS or not column.is_required:
                 yield Advance(table.name, name, None, None, "rows")  # it cannot be an identity
                 continue
             step = sources[name].increment if name in sources else 1
