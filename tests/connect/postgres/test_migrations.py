@@ -171,6 +171,12 @@ def test_shared_sequence_does_not_become_independent_identities(followed):
     assert next_values(followed, "a", "b") == [3, 3]
 
 
+def test_restarted_sequence_continues_at_its_new_value(followed):
+    followed.sql("create table t (id serial primary key); insert into t default values")
+    followed.sql("alter sequence t_id_seq restart with 100")
+    assert next_values(followed, "t") == [100]
+
+
 def test_ordinary_role_copies_all_types_after_the_remedies_of_check(followed, postgres):
     values = [x for x in (*samples.COMMON, *samples.LOSSY, *samples.OTHER) if x[0] != "regtype"]
     followed.sql(f"{samples.create(values)}; {samples.insert(values)}")

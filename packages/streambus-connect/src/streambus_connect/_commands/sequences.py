@@ -30,6 +30,9 @@ def _source_sequences(session: Session, names: set[str], problems: list[str]) ->
             try:
                 with closing(Connection(task.connector.settings)) as connection:
                     sequences = connection.select(Sequence, SEQUENCES)
+                    for each in (x for x in sequences if x.last is None and x.is_selectable):
+                        value, _, is_called = connection.execute(f"TABLE {each.name}")
+                        each.last = int(value) - (0 if is_called == "t" else each.increment)
             except OutageError as error:
                 problems.append(f"cannot read {section.name}: {task.describe(error)}")
                 continue

@@ -9,7 +9,9 @@ SEQUENCES = """
         seqrelid::regclass::text AS name, seqincrement AS increment,
         count(*) FILTER (WHERE NOT t.relispartition) OVER (PARTITION BY seqrelid) > 1 AS is_shared,
         CASE WHEN has_sequence_privilege(seqrelid, 'SELECT, USAGE')
-            THEN coalesce(pg_sequence_last_value(seqrelid), seqstart - seqincrement) END AS last
+            THEN pg_sequence_last_value(seqrelid) END AS last,
+        has_sequence_privilege(seqrelid, 'SELECT') AND has_schema_privilege(
+            (SELECT relnamespace FROM pg_class WHERE oid = seqrelid), 'USAGE') AS is_selectable
     FROM (
         SELECT refobjid, refobjsubid, objid FROM pg_depend
         WHERE classid = 'pg_class'::regclass AND refclassid = classid AND deptype IN ('a', 'i')
@@ -33,7 +35,9 @@ class Sequence(Struct):
         name: The sequence's name as SQL.
         increment: Its step, which may be negative.
         is_shared: Whether it supplies other columns too, apart from those of partitions.
-        last: The value before its next one; None without the privilege to read it.
+        last: The value before its next one; None without the privilege to read it, and if
+            it was not used since its start or restart.
+        is_selectable: Whether the user may select from it.
     """
 
     schema: str
@@ -44,3 +48,4 @@ class Sequence(Struct):
     increment: int
     is_shared: bool
     last: int | None
+    is_selectable: bool
