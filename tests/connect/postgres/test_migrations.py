@@ -177,6 +177,12 @@ def test_restarted_sequence_continues_at_its_new_value(followed):
     assert next_values(followed, "t") == [100]
 
 
+def test_sequence_stays_in_its_series(followed):
+    followed.both("create table t (id serial primary key); alter sequence t_id_seq increment 2")
+    followed.sql("insert into t values (6)")
+    assert next_values(followed, "t") == [7]
+
+
 def test_ordinary_role_copies_all_types_after_the_remedies_of_check(followed, postgres):
     values = [x for x in (*samples.COMMON, *samples.LOSSY, *samples.OTHER) if x[0] != "regtype"]
     followed.sql(f"{samples.create(values)}; {samples.insert(values)}")

@@ -93,5 +93,7 @@ def _advance(
     elif last is None:
         return Advance(table.name, column, before, None, basis)
     nexts = [int(each) + step for each in used if each is not None]
+    if (origin := last if before is None else before) is not None:
+        nexts = [each - (each - origin) % step for each in nexts]  # odd IDs stay odd
     after = furthest(nexts if before is None else [before, *nexts], default=step)
     return Advance(table.name, column, before, after, basis)
