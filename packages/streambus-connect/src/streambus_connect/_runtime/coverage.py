@@ -81,7 +81,7 @@ class Entry(msgspec.Struct, frozen=True, kw_only=True):
         snapshot_ms: The time of the last snapshot that the sink has followed or reported.
         since: The start of the last snapshot that has replaced the earlier rows.
         is_moved: Whether a reset since then may have skipped records.
-        compacted_until: A record before this offset may have replaced one that the sink lacks.
+        compacted_until: A record before this offset may have replaced an unread record.
     """
 
     version: Literal[1] = 1

@@ -43,7 +43,7 @@ class Marker(msgspec.Struct, frozen=True, kw_only=True):
         time_ms: When the snapshot started, which identifies it.
         starts: The offset of each partition at that time. Further partitions start at 0.
         is_repeat: Whether the source had published the table before.
-        keeps_rows: Whether the snapshot lacks truncated or detached rows, and nobody requested it.
+        keeps_rows: Whether the snapshot lacks truncated or detached rows, and began automatically.
             Only sinks that follow migrations remove those. TRUNCATE is such a snapshot of no rows.
         definition: The table's columns and key.
         is_due: Whether a snapshot is scheduled or running, which will have that definition.

@@ -99,7 +99,7 @@ class Repair:
         return at
 
     def _on_change(self, version: Version) -> None:
-        """A row that the sink has replaced needs no repair. One that it has only updated does."""
+        """A row needs no repair once the sink has replaced it; a partial update is not enough."""
         query = "SELECT row, part FROM repairs{0} WHERE id = ?"
         row, partition = self._execute(query, version.identity).fetchone() or (None, None)
         if (
