@@ -238,4 +238,7 @@ def test_damaged_metadata_is_rewritten_from_memory(tmp_path: Path) -> None:
         cluster.stop(2)
         cluster.start(2)
         cluster.wait_ready()
-        assert cluster.broker(2).node.state.topics["t"] == cluster.topic("t")
+        wait_until(  # the in-sync set changes when the broker has caught up
+            lambda: cluster.broker(2).node.state.topics["t"] == cluster.topic("t"),
+            "the broker has the controller's metadata",
+        )
