@@ -12,6 +12,7 @@ from io import BytesIO
 from math import isnan
 from typing import TYPE_CHECKING, Any, overload
 
+from streambus_client._codecs.advice import advice
 from streambus_client._codecs.annotations import classes_in
 from streambus_client._codecs.avro_schema import derive_schema, in_utc
 from streambus_client._codecs.base import Outline, Schema, SchemaCodec, T, import_extra
@@ -69,7 +70,8 @@ class Avro(SchemaCodec[T]):
         except InvalidArgumentError:
             raise
         except Exception as error:  # fastavro's errors have no common base class
-            raise InvalidArgumentError("schema", f"is not usable for Avro: {error}") from error
+            problem = f"is not usable for Avro: {error}{advice(of)}"
+            raise InvalidArgumentError("schema", problem) from error
         if self._parsed in ("bytes", {"type": "bytes"}):  # Confluent's serializers omit the length
             raise InvalidArgumentError("schema", "is only bytes; declare the type bytes instead")
 

@@ -10,8 +10,8 @@ from types import NoneType, UnionType
 from typing import Annotated, Any, Literal, NewType, Union, get_args, get_origin
 from uuid import UUID
 
-from streambus_client._codecs.frozen_dates import unfrozen
 from streambus_client._codecs.models import Field, fields_of, is_model
+from streambus_client._codecs.subclasses import unfrozen
 
 _SCALARS: dict[Any, Any] = {
     NoneType: "null",

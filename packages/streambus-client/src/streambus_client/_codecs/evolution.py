@@ -15,7 +15,7 @@ from enum import Enum
 from typing import TYPE_CHECKING, Any, Literal, get_args, get_origin
 
 from streambus_client._codecs.annotations import alternatives, attributes_of, has_attributes
-from streambus_client._codecs.frozen_dates import unfrozen
+from streambus_client._codecs.subclasses import unfrozen
 
 if TYPE_CHECKING:
     from streambus_client._codecs.avro_types import AvroType

@@ -8,6 +8,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, overload
 
 from streambus_client._arguments import validate_bool
+from streambus_client._codecs.advice import advice
 from streambus_client._codecs.base import Outline, Schema, SchemaCodec, T
 from streambus_client._codecs.evolution import class_outline, json_outline
 from streambus_client._codecs.models import check_class, model_of
@@ -71,7 +72,8 @@ class Json(SchemaCodec[T]):
             if registry:
                 self._schema = self._derive(closed=True) if schema is None else _checked(schema)
         except (TypeError, NameError, RuntimeError) as error:
-            raise InvalidArgumentError(repr(of), f"cannot be used with JSON: {error}") from error
+            problem = f"cannot be used with JSON: {error}{advice(of)}"
+            raise InvalidArgumentError(repr(of), problem) from error
         model = self._model
         self._steps = model.to_json, plain_test(of), model.from_json, self._round_trip.is_same
 

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, get_args, get_origin, get_typ
 from uuid import UUID
 
 from streambus_client._codecs.base import check_instance, import_extra
-from streambus_client._codecs.frozen_dates import decode_hook, encode_hook, schema_hook, unfrozen
+from streambus_client._codecs.subclasses import decode_hook, encode_hook, schema_hook, unfrozen
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -6,6 +6,7 @@ from functools import lru_cache
 from typing import TYPE_CHECKING, Any
 
 from streambus_client._arguments import encode_str
+from streambus_client._codecs.advice import advice
 from streambus_client._codecs.base import SchemaCodec
 from streambus_client._codecs.evolution import with_outline
 from streambus_client._codecs.topic import RAW, unwrap
@@ -98,6 +99,7 @@ class _PartEncoder:
             if not isinstance(data, bytes):
                 raise TypeError(f"the codec returned {type(data).__name__}, not bytes")
         except Exception as error:
-            problem = f"cannot be encoded for topic {self._topic!r}: {error}"
+            remedies = advice(getattr(self.codec, "_type", None))
+            problem = f"cannot be encoded for topic {self._topic!r}: {error}{remedies}"
             raise EncodeError(self.name, problem) from error
         return self.prefix + data

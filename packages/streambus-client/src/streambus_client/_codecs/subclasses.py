@@ -1,12 +1,20 @@
-"""msgspec hooks for freezegun, which replaces ``date`` and ``datetime`` with subclasses.
+"""msgspec hooks for subclasses of built-in types, since msgspec accepts only the exact classes.
 
-msgspec accepts only the exact classes, in values and in annotations.
+Values may be subclasses, such as Django's ``SafeString`` or ``numpy.float64``. Under freezegun,
+``date`` and ``datetime`` are subclasses in annotations too.
 """
 
 from __future__ import annotations
 
 import datetime as dt
 from typing import Any
+
+_TO_BASE: dict[type, Any] = {
+    str: str.__str__,
+    float: float.__float__,
+    int: int.__int__,
+    bytes: bytes.__bytes__,
+}
 
 
 def unfrozen(cls: Any) -> Any:
@@ -15,13 +23,16 @@ def unfrozen(cls: Any) -> Any:
 
 
 def encode_hook(value: Any) -> Any:
-    """Convert a value to the class that freezegun has replaced."""
-    cls = unfrozen(type(value))
-    if cls is type(value):
-        raise TypeError(f"Encoding objects of type {cls.__name__} is unsupported")
+    """Convert a value to its built-in base class. The round trip checks that it stays equal."""
+    for base, convert in _TO_BASE.items():
+        if issubclass(type(value), base):
+            return convert(value)
     if isinstance(value, dt.datetime):
-        return cls.combine(value, value.timetz())
-    return cls.fromordinal(value.toordinal())
+        return unfrozen(dt.datetime).combine(value, value.timetz())
+    if isinstance(value, dt.date):
+        return unfrozen(dt.date).fromordinal(value.toordinal())
+    name = type(value).__name__
+    raise TypeError(f"objects of type {name} are unsupported; convert them to the declared type")
 
 
 def decode_hook(cls: Any, datum: Any) -> Any:
