@@ -13,9 +13,9 @@ from tests.repository.conftest import ROOT
 from tests.repository.test_guides import program
 
 SESSION = """
-import json, urllib.request
+import anyio.from_thread, contextlib, functools, json, urllib.request
 from streambus_broker import BrokerConfig
-from streambus_client import TopicPartition
+from streambus_client import AsyncProducer, Avro, TopicPartition
 from streambus_client.errors import TopicNotFoundError
 
 seen = set()
@@ -54,6 +54,33 @@ def test_alone_creates_no_topic(streambus_broker):
 def test_config(streambus_broker):
     assert streambus_broker.registry_url is None
 
+@pytest.fixture(scope="session")
+def app():
+    with contextlib.ExitStack() as stack:
+        portal = stack.enter_context(anyio.from_thread.start_blocking_portal())
+        yield functools.cache(lambda address: (
+            stack.enter_context(Admin(address)),
+            stack.enter_context(Producer(address)),
+            stack.enter_context(portal.wrap_async_context_manager(AsyncProducer(address))),
+            portal,
+        ))
+
+TYPED = {name: Topic(name, value=Avro(schema=f'"{name}"')) for name in ("int", "string")}
+
+@pytest.mark.parametrize("names", [("int", "string"), ("string", "int"), ("int",)])
+def test_application_wide_clients(names, streambus_broker, app):
+    check_empty(streambus_broker)
+    admin, producer, async_producer, portal = app(streambus_broker.address)
+    for name in names:  # the schemas get other ids in each test
+        topic, value = TYPED[name], {"int": 7, "string": "seven"}[name]
+        admin.create_queue(f"{name}-queue", name)
+        producer.send(topic, value)
+        producer.submit(topic, value).result()
+        with producer.transaction() as transaction:
+            transaction.send(topic, value)
+        portal.call(async_producer.send, topic, value)
+        assert [each.value for each in streambus_broker.records(topic, count=4)] == [value] * 4
+
 def test_session_read(streambus_session):
     assert len(streambus_session.records("kept")) == 1
 
@@ -74,7 +101,7 @@ def test_fixtures_combine_and_keep_their_addresses(tmp_path):
         text=True,
         check=False,
     )
-    assert "10 passed, 1 error" in done.stdout, done.stdout + done.stderr
+    assert "13 passed, 1 error" in done.stdout, done.stdout + done.stderr
     assert "cannot change streambus_session" in done.stdout
 
 

@@ -22,6 +22,7 @@ from streambus_broker.broker import Broker
 from streambus_broker.clocks import TickingClock, monotonic, unmocked_ms
 from streambus_broker.config.addresses import OFF
 from streambus_broker.config.broker import BrokerConfig, DefaultString
+from streambus_broker.controller.commands import TakeProducerIds
 from streambus_broker.environment import Environment, new_event_loop, steady_clock_s, wall_clock_ms
 from streambus_broker.errors import ServeTimeoutError
 from streambus_broker.system import require_supported_system
@@ -35,6 +36,14 @@ _TIMEOUT_S = 60.0
 _POLL_S = 0.02
 _K = TypeVar("_K")
 _V = TypeVar("_V")
+
+
+@dataclasses.dataclass
+class ClusterIdentity:
+    """The ids that an empty broker keeps from its predecessor, so that clients can continue."""
+
+    cluster_id: str = ""
+    next_producer_id: int = 0
 
 
 class EmbeddedBroker:
@@ -89,6 +98,7 @@ class EmbeddedBroker:
         self._loop: asyncio.AbstractEventLoop | None = None
         self._stop: asyncio.Event | None = None
         self._error: BaseException | None = None
+        self._identity: ClusterIdentity | None = None  # set by the pytest fixtures
 
     def __enter__(self) -> Self:
         self.start()
@@ -270,8 +280,16 @@ class EmbeddedBroker:
 
     async def _serve(self, config: BrokerConfig, started: threading.Event) -> None:
         clock = TickingClock(wall_clock_ms)
-        environment = Environment(clock.now_ms, steady_s=steady_clock_s, unmocked_ms=unmocked_ms)
+        identity = self._identity or ClusterIdentity()
+        environment = Environment(
+            clock.now_ms,
+            steady_s=steady_clock_s,
+            unmocked_ms=unmocked_ms,
+            new_cluster_id=identity.cluster_id,
+        )
         async with Broker(config, doors=environment, log_stream=self._log_stream) as broker:
+            if (used_count := identity.next_producer_id - broker.node.state.next_producer_id) > 0:
+                await broker.quorum.propose(TakeProducerIds(used_count))
             self.broker = broker
             self.address, self.listener_addresses = broker.address, broker.listener_addresses
             self.kafka_address = broker.kafka_address
@@ -280,3 +298,5 @@ class EmbeddedBroker:
             self._stop = asyncio.Event()
             started.set()
             await self._stop.wait()
+            identity.cluster_id = identity.cluster_id or broker.node.state.cluster.cluster_id
+            identity.next_producer_id = broker.node.state.next_producer_id

@@ -105,6 +105,7 @@ class Environment:
         unmocked_ms: Returns the real time while a test mocks ``clock_ms``, and otherwise None.
         restart: Shuts the process down cleanly and starts it again; None if the broker is embedded.
         call_supervisor: Calls the supervisor of the host's processes; None without one.
+        new_cluster_id: The id for a cluster that this broker bootstraps; random if empty.
     """
 
     clock_ms: Callable[[], int] = wall_clock_ms
@@ -117,6 +118,7 @@ class Environment:
     unmocked_ms: Callable[[], int | None] = lambda: None
     restart: Callable[[], None] | None = None
     call_supervisor: Callable[..., Awaitable[Any]] | None = None
+    new_cluster_id: str = ""
 
     def measure_disk(self, path: str) -> tuple[int, int] | None:
         """The free and the total bytes of a path's disk; None if they are unknown."""

@@ -6,6 +6,8 @@ Rules:
        empty broker, on the same ports in every test.
     3. Deleting its topics empties a broker in milliseconds. It is replaced if a test has created
        anything else, such as groups or schemas, or needs other settings.
+    4. Clients outlive a replacement. The new broker has the same cluster id, and accepts their
+       producer ids. They look their schemas up again.
 
 Registered under ``pytest11``; nothing of the broker is imported until a test asks for it.
 """
@@ -25,7 +27,7 @@ from streambus_broker.system import require_supported_system
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from streambus_broker.embedded import EmbeddedBroker
+    from streambus_broker.embedded import ClusterIdentity, EmbeddedBroker
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -74,6 +76,7 @@ class _ReusedBroker:
         self._broker: EmbeddedBroker | None = None
         self._arguments: dict[str, Any] = {}
         self._is_in_use = False
+        self._identity: ClusterIdentity | None = None
 
     @contextmanager
     def use(self, arguments: dict[str, Any], *, is_reusable: bool) -> Iterator[EmbeddedBroker]:
@@ -85,7 +88,7 @@ class _ReusedBroker:
             self.stop()
             self._broker, self._arguments = _new_broker(self._listeners, arguments), arguments
         broker = self._broker
-        broker.start()
+        self._start(broker)
         self._is_in_use = True
         try:
             yield broker
@@ -95,6 +98,14 @@ class _ReusedBroker:
             broker.clear()
         else:
             broker.stop()
+
+    def _start(self, broker: EmbeddedBroker) -> None:
+        from streambus_broker.embedded import ClusterIdentity
+        from streambus_client._typed.caches import forget_schemas
+
+        broker._identity = self._identity = self._identity or ClusterIdentity()
+        broker.start()
+        forget_schemas()
 
     def stop(self) -> None:
         """Stop the broker, if it runs."""

@@ -34,8 +34,6 @@ from streambus_protocol import (
 from streambus_raft.errors import StoppedError
 
 if TYPE_CHECKING:
-    from random import Random
-
     from streambus_broker.controller.brokers import BrokerRecord
     from streambus_broker.liveness.control import ControllerService
     from streambus_broker.partitions.node import Node
@@ -51,8 +49,8 @@ The id may still belong to this broker's previous process.
 """
 
 
-def _bootstrap_command(random: Random) -> c.FormCluster:
-    return c.FormCluster(f"{random.getrandbits(88):022x}", c.LEVEL_MAX)
+def _bootstrap_command(node: Node) -> c.FormCluster:
+    return c.FormCluster(node.new_cluster_id or f"{node.random.getrandbits(88):022x}", c.LEVEL_MAX)
 
 
 class DuplicateBrokerError(BrokerError):
@@ -284,7 +282,7 @@ class Registration:
         """Whether the cluster has a feature's level, which the local metadata may not show yet."""
         node = self._node
         if not node.state.cluster.cluster_id:
-            await self._quorum.propose(_bootstrap_command(node.random))
+            await self._quorum.propose(_bootstrap_command(node))
         elif node.state.cluster.level < feature.level and not await self._quorum.catch_up(
             REQUEST_TIMEOUT_S
         ):
@@ -332,7 +330,7 @@ class Registration:
             command = replace(command, host_id=node.config.host_id)
         bootstrap: list[c.Command] = []
         if not node.state.cluster.cluster_id:
-            bootstrap.append(_bootstrap_command(node.random))
+            bootstrap.append(_bootstrap_command(node))
         # Proposed together, they share one write to the disk.
         *_, epoch = await asyncio.gather(*map(quorum.propose, [*bootstrap, command]))
         quorum.vote_floor.lift()

@@ -201,6 +201,7 @@ class Node:
         self.steady_s = environment.steady_s or self.loop.time
         self.restart = environment.restart
         self.random = environment.random
+        self.new_cluster_id = environment.new_cluster_id
         self.topics_logger = logger("topics")
         self.cluster_logger = logger("cluster")
         self.wake_jobs = wake_jobs

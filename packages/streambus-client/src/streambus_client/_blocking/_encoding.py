@@ -84,9 +84,14 @@ class EncodingClient(OrderingClient):
         return encoder
 
     def _register(self, topic: Any) -> Encoder:
+        from streambus_client._typed.caches import schema_caches
         from streambus_client._typed.encoder import Encoder  # only typed producers need it
 
+        schema_caches.add(self)
         encoder, deadline = Encoder(topic), self._deadline(self._options.delivery_timeout_s)
         self._run(encoder.register(self._session, self._frames, deadline))
         self._encoders[topic.name] = encoder
         return encoder
+
+    def _forget_schemas(self) -> None:
+        self._encoders, self._frames = {}, {}

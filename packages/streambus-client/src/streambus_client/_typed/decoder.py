@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 from streambus_client._codecs.base import SchemaCodec
 from streambus_client._codecs.topic import unwrap
+from streambus_client._typed.caches import schema_caches
 from streambus_client._typed.diagnosis import Diagnosis
 from streambus_client._typed.registry import FRAME_BYTES, MAGIC, fetch
 from streambus_client._typed.unset import restore_unset, tracks_unset
@@ -33,8 +34,12 @@ class Decoder:
 
     def __init__(self) -> None:
         self._topics: dict[str, Topic[Any, Any]] = {}
-        self._parts: dict[str, tuple[_PartDecoder, _PartDecoder] | None] = {}
+        self._forget_schemas()
+        schema_caches.add(self)
+
+    def _forget_schemas(self) -> None:
         self._schemas: dict[int, Schema] = {}
+        self._parts: dict[str, tuple[_PartDecoder, _PartDecoder] | None] = {}
         # An unknown id holds for only one record, because the schema may still be imported.
         self._unknown: dict[tuple[Any, ...], int] = {}
         self._diagnosis = Diagnosis()
