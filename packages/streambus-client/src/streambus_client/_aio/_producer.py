@@ -6,7 +6,8 @@ from typing import TYPE_CHECKING, Any, overload
 
 from streambus_client._aio._primitives import IS_ASYNC
 from streambus_client._aio._producer_shell import AsyncProducerShell
-from streambus_client._arguments import topic_name, validate_timeout
+from streambus_client._aio._time_limit import time_limit
+from streambus_client._arguments import topic_name, validate_duration, validate_timeout
 from streambus_client._group.transaction_input import select_input
 from streambus_client._options import (
     Acks,
@@ -161,6 +162,7 @@ class AsyncProducer(AsyncProducerShell):
         headers: HeadersLike | None = None,
         timestamp_ms: int | None = None,
         delay_ms: float | None = None,
+        timeout: float | None = None,
     ) -> RecordMetadata: ...
     @overload
     async def send(
@@ -173,6 +175,7 @@ class AsyncProducer(AsyncProducerShell):
         headers: HeadersLike | None = None,
         timestamp_ms: int | None = None,
         delay_ms: float | None = None,
+        timeout: float | None = None,
     ) -> RecordMetadata: ...
     async def send(
         self,
@@ -184,6 +187,7 @@ class AsyncProducer(AsyncProducerShell):
         headers: HeadersLike | None = None,
         timestamp_ms: int | None = None,
         delay_ms: float | None = None,
+        timeout: float | None = None,
     ) -> RecordMetadata:
         """Send one record and wait for its acknowledgement.
 
@@ -199,6 +203,8 @@ class AsyncProducer(AsyncProducerShell):
             timestamp_ms: milliseconds since 1970-01-01 UTC; now by default.
             delay_ms: queues deliver the record only after this time, by this producer's clock.
                 At most the topic's ``delay_ms_max``. Other consumers get the record at once.
+            timeout: the longest time for this call, in seconds, including connecting and retries.
+                ``delivery_timeout_ms`` applies too.
 
         Returns:
             The record's partition and offset. With ``acks=0`` the offset is -1.
@@ -209,13 +215,25 @@ class AsyncProducer(AsyncProducerShell):
             SchemaRegistryError: the registry refused the schema of a ``Topic``.
             TopicNotFoundError, PartitionNotFoundError, RecordTooLargeError: the topic or the
                 partition does not exist, or the record exceeds a size limit.
-            ClientError: the record was not acknowledged before the delivery deadline, or the broker
+            ClientError: the record was not acknowledged within its time limits, or the broker
                 refused it. If its ``maybe_written`` is set, the record may still be written. An
                 idempotent producer writes it at most once, and before later records of its key.
 
         Cost:
             One round trip, once topic and leader are known.
         """
+        if timeout is not None:
+            with time_limit(validate_duration("timeout", timeout)):
+                return await AsyncProducer.send(  # a subclass's method has already run
+                    self,
+                    topic,
+                    value,
+                    key=key,
+                    partition=partition,
+                    headers=headers,
+                    timestamp_ms=timestamp_ms,
+                    delay_ms=delay_ms,
+                )
         if self._plain_sends.block is not None:
             self._plain_sends.check(topic)
         if type(topic) is not str or (key is not None and isinstance(key, str)):
@@ -263,7 +281,7 @@ class AsyncProducer(AsyncProducerShell):
     ) -> AsyncSendFuture:
         """Queue one record to be sent in a batch in the background.
 
-        Waits while the buffer is full instead of failing. The arguments are those of ``send``.
+        Waits while the buffer is full instead of failing. ``send`` describes the arguments.
 
         Returns:
             A future of the record's partition and offset.

@@ -10,6 +10,7 @@ from streambus_client._aio._background import AsyncBackgroundSender
 from streambus_client._aio._encoding import AsyncEncodingClient
 from streambus_client._aio._futures import AsyncSendFuture, AsyncSendManyFuture
 from streambus_client._aio._primitives import IS_ASYNC, blocked_thread, process_random
+from streambus_client._aio._time_limit import limited_s
 from streambus_client._arguments import (
     check_topic,
     validate_partition,
@@ -42,6 +43,7 @@ from streambus_client._types import RecordMetadata, TopicPartition, merge_health
 from streambus_client.errors import (
     ClientClosedError,
     ClientError,
+    RequestTimedOutError,
 )
 
 if TYPE_CHECKING:
@@ -312,9 +314,11 @@ class AsyncSendingClient(AsyncEncodingClient):
         self._check_accepting()
         self._background.start_or_wake()
         accumulator = self._core.accumulator
-        await self._background.batch_completed.wait_for(
-            lambda: self._closing or accumulator.has_room(size_bytes), None
-        )
+        if not await self._background.batch_completed.wait_for(
+            lambda: self._closing or accumulator.has_room(size_bytes), limited_s()
+        ):
+            full = RequestTimedOutError("the producer's buffer (buffer_bytes_max) is still full")
+            raise full._with_outcome(maybe_written=False)
 
     def _wake_after_interruption(self) -> None:
         """Wake the background sender, so that records accepted before an exception are sent."""

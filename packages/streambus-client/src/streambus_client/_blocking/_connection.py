@@ -20,6 +20,7 @@ import time
 from typing import TYPE_CHECKING, Any, NoReturn
 
 from streambus_client._blocking._spin import BusyPoll, may_spin
+from streambus_client._blocking._time_limit import limited_s
 from streambus_client._clock import monotonic
 from streambus_client._network.connection import (
     CLOSED_IN_HANDSHAKE,
@@ -62,6 +63,7 @@ IDLE_S = 0.5
 No broker has a shorter idle timeout.
 """
 _SHORT_RESPONSE_BYTES = 4096
+_WRITE_RETRY_S = 0.001
 _TIMEVAL = struct.Struct("ll")
 
 
@@ -123,7 +125,8 @@ class BlockingConnection:
             self.send_bytes(self.core.handshake())
             self._receive_until(1, deadline)
             if self._options.login is not None:
-                self._log_in(self._options.login, max(deadline, monotonic() + LOGIN_TIMEOUT_S))
+                deadline = max(deadline, monotonic() + limited_s(LOGIN_TIMEOUT_S))
+                self._log_in(self._options.login, deadline)
         except BaseException as error:
             if self.closed and endpoint is not None and isinstance(error, TimeoutError):
                 raise  # a signal handler's, which `_fail` has re-raised
@@ -253,6 +256,15 @@ class BlockingConnection:
             self.close()
             raise
         return not self._queued
+
+    def send_within_limit(self) -> None:
+        """Like a blocking `send_queued`, for a call with a time limit."""
+        deadline = monotonic() + limited_s(self._options.request_timeout_s)
+        while not self.send_queued(blocking=False):
+            if monotonic() >= deadline:
+                self.close()
+                raise ConnectionLostError(self.name, "it did not read the request in time")
+            time.sleep(_WRITE_RETRY_S)
 
     def finish(
         self,

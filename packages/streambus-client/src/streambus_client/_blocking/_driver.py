@@ -12,8 +12,17 @@ from typing import TYPE_CHECKING, Any, NoReturn, Self, TypeVar
 from streambus_client._blocking import _finalizers
 from streambus_client._blocking._discovery import Discovery
 from streambus_client._blocking._pool import ConnectionPool
+from streambus_client._blocking._time_limit import limited_s
 from streambus_client._clock import monotonic
-from streambus_client._network.operations import Call, LeaderCheck, Operation, Parallel, Session
+from streambus_client._network.operations import (
+    OVERDUE_S,
+    RESPONSE_TIMEOUT_S,
+    Call,
+    LeaderCheck,
+    Operation,
+    Parallel,
+    Session,
+)
 from streambus_client.errors import ClientClosedError, ClientError, unpicklable
 
 if TYPE_CHECKING:
@@ -23,6 +32,7 @@ if TYPE_CHECKING:
     from streambus_client._options import ClientOptions
 
 T = TypeVar("T")
+_LEADER_CHECK_S = RESPONSE_TIMEOUT_S + OVERDUE_S
 _log = logging.getLogger("streambus_client")
 
 
@@ -88,7 +98,7 @@ class Runner:
             elif isinstance(effect, Parallel):
                 reply = self._run_all(effect.operations)
             else:
-                time.sleep(effect.seconds)
+                time.sleep(limited_s(effect.seconds))
 
     def _run_all(self, operations: list[Operation[T]]) -> list[T | ClientError]:
         from concurrent.futures import ThreadPoolExecutor  # few programs need this import
@@ -104,13 +114,13 @@ class Runner:
 
     def run_leader_check(self, leader_check: LeaderCheck) -> bool:
         """Run a leader check; return whether to abandon the overdue request."""
-        return self.run(leader_check())
+        return limited_s() > _LEADER_CHECK_S and self.run(leader_check())
 
     def deadline(self, timeout_s: float | None = None) -> float:
         """The deadline for a timeout in seconds; the request timeout by default."""
         if timeout_s is None:
             timeout_s = self.session.options.request_timeout_s
-        return monotonic() + timeout_s
+        return monotonic() + limited_s(timeout_s)
 
 
 class Client:

@@ -7,6 +7,7 @@ import time
 from functools import partial
 from typing import TYPE_CHECKING
 
+from streambus_client._blocking._time_limit import current_call, limited_s
 from streambus_client._clock import monotonic
 from streambus_client._network.operations import (
     OVERDUE_S,
@@ -118,6 +119,8 @@ class FastPaths:
 
     def connection(self, fast_path: FastPath) -> BlockingConnection | None:
         """Borrow a connection to the leader; None if the send must fall back to the slow path."""
+        if current_call.deadline is not None:
+            return None
         try:
             connection = fast_path.idle.pop()
             if connection.is_usable():
@@ -190,7 +193,7 @@ class FastPaths:
                 if monotonic() >= deadline or options.retries_max == 0:
                     raise
                 failures += 1
-                time.sleep(backoff.next_wait_s())
+                time.sleep(limited_s(backoff.next_wait_s()))
                 address = self._runner.run(leader(self._session, where, deadline))
         template = ProduceTemplate(
             where.topic,

@@ -22,6 +22,7 @@ from collections import defaultdict, deque
 from typing import TYPE_CHECKING, Any
 
 from streambus_client._blocking._connection import BlockingConnection
+from streambus_client._blocking._time_limit import current_call, limited_s
 from streambus_client._clock import monotonic
 from streambus_client._network.operations import OVERDUE_S, WriteOutcome
 from streambus_client.errors import ConnectionLostError, RequestTimedOutError
@@ -132,7 +133,10 @@ class ConnectionPool:
         connection = self.take(call.address, min(call.timeout_s, call.connect_s))
         try:
             correlation_id = connection.queue_request(call.request, answered=call.answered)
-            connection.send_queued(blocking=not call.answered)
+            if call.answered or current_call.deadline is None:
+                connection.send_queued(blocking=not call.answered)
+            else:
+                connection.send_within_limit()
         except ConnectionLostError as error:
             self.record_failure(call.address, error)
             raise
@@ -174,7 +178,7 @@ class ConnectionPool:
 
         try:
             response = connection.finish(
-                correlation_id, timeout_s, overdue, overdue_s=overdue_s, total_s=total_s
+                correlation_id, timeout_s, overdue, overdue_s=overdue_s, total_s=limited_s(total_s)
             )
         except (ConnectionLostError, RequestTimedOutError) as error:
             self.record_failure(connection.address, error)

@@ -7,8 +7,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, overload
 
-from streambus_client._arguments import topic_name, validate_timeout
+from streambus_client._arguments import topic_name, validate_duration, validate_timeout
 from streambus_client._blocking._producer_shell import ProducerShell
+from streambus_client._blocking._time_limit import time_limit
 from streambus_client._group.transaction_input import select_input
 from streambus_client._options import (
     Acks,
@@ -166,6 +167,7 @@ class Producer(ProducerShell):
         headers: HeadersLike | None = None,
         timestamp_ms: int | None = None,
         delay_ms: float | None = None,
+        timeout: float | None = None,
     ) -> RecordMetadata: ...
     @overload
     def send(
@@ -178,6 +180,7 @@ class Producer(ProducerShell):
         headers: HeadersLike | None = None,
         timestamp_ms: int | None = None,
         delay_ms: float | None = None,
+        timeout: float | None = None,
     ) -> RecordMetadata: ...
     def send(
         self,
@@ -189,6 +192,7 @@ class Producer(ProducerShell):
         headers: HeadersLike | None = None,
         timestamp_ms: int | None = None,
         delay_ms: float | None = None,
+        timeout: float | None = None,
     ) -> RecordMetadata:
         """Send one record and wait for its acknowledgement.
 
@@ -204,6 +208,8 @@ class Producer(ProducerShell):
             timestamp_ms: milliseconds since 1970-01-01 UTC; now by default.
             delay_ms: queues deliver the record only after this time, by this producer's clock.
                 At most the topic's ``delay_ms_max``. Other consumers get the record at once.
+            timeout: the longest time for this call, in seconds, including connecting and retries.
+                ``delivery_timeout_ms`` applies too.
 
         Returns:
             The record's partition and offset. With ``acks=0`` the offset is -1.
@@ -214,13 +220,25 @@ class Producer(ProducerShell):
             SchemaRegistryError: the registry refused the schema of a ``Topic``.
             TopicNotFoundError, PartitionNotFoundError, RecordTooLargeError: the topic or the
                 partition does not exist, or the record exceeds a size limit.
-            ClientError: the record was not acknowledged before the delivery deadline, or the broker
+            ClientError: the record was not acknowledged within its time limits, or the broker
                 refused it. If its ``maybe_written`` is set, the record may still be written. An
                 idempotent producer writes it at most once, and before later records of its key.
 
         Cost:
             One round trip, once topic and leader are known.
         """
+        if timeout is not None:
+            with time_limit(validate_duration("timeout", timeout)):
+                return Producer.send(  # a subclass's method has already run
+                    self,
+                    topic,
+                    value,
+                    key=key,
+                    partition=partition,
+                    headers=headers,
+                    timestamp_ms=timestamp_ms,
+                    delay_ms=delay_ms,
+                )
         if self._plain_sends.block is not None:
             self._plain_sends.check(topic)
         if type(topic) is not str or (key is not None and isinstance(key, str)):
@@ -268,7 +286,7 @@ class Producer(ProducerShell):
     ) -> SendFuture:
         """Queue one record to be sent in a batch in the background.
 
-        Waits while the buffer is full instead of failing. The arguments are those of ``send``.
+        Waits while the buffer is full instead of failing. ``send`` describes the arguments.
 
         Returns:
             A future of the record's partition and offset.

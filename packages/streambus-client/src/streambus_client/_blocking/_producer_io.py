@@ -18,6 +18,7 @@ from streambus_client._blocking._background import BackgroundSender
 from streambus_client._blocking._encoding import EncodingClient
 from streambus_client._blocking._futures import SendFuture, SendManyFuture
 from streambus_client._blocking._primitives import blocked_thread, process_random
+from streambus_client._blocking._time_limit import limited_s
 from streambus_client._callbacks import run_callbacks
 from streambus_client._clock import monotonic
 from streambus_client._network.operations import (
@@ -45,6 +46,7 @@ from streambus_client._types import RecordMetadata, TopicPartition, merge_health
 from streambus_client.errors import (
     ClientClosedError,
     ClientError,
+    RequestTimedOutError,
 )
 
 if TYPE_CHECKING:
@@ -297,9 +299,11 @@ class SendingClient(EncodingClient):
         self._check_accepting()
         self._background.start_or_wake()
         accumulator = self._core.accumulator
-        self._background.batch_completed.wait_for(
-            lambda: self._closing or accumulator.has_room(size_bytes), None
-        )
+        if not self._background.batch_completed.wait_for(
+            lambda: self._closing or accumulator.has_room(size_bytes), limited_s()
+        ):
+            full = RequestTimedOutError("the producer's buffer (buffer_bytes_max) is still full")
+            raise full._with_outcome(maybe_written=False)
 
     def _wake_after_interruption(self) -> None:
         """Wake the background sender, so that records accepted before an exception are sent."""

@@ -17,6 +17,7 @@ from streambus_client._arguments import (
 from streambus_client._blocking._fast_send import FastPath, FastPaths
 from streambus_client._blocking._producer_io import SendingClient
 from streambus_client._blocking._signal import is_lock_owned
+from streambus_client._blocking._time_limit import limited_s
 from streambus_client._clock import monotonic
 from streambus_client._network.metadata import STALE_METADATA_CODES
 from streambus_client._network.operations import WriteOutcome
@@ -176,9 +177,14 @@ class ProducerShell(SendingClient):
             if held is not None:
                 held.is_busy = False
             raise
-        sent = self._submit(
+        future = self._submit(
             where.topic, value, key, where.partition, pairs, timestamp_ms, has_trace_context=True
-        ).result()
+        )
+        if not (
+            future.done() or self._background.batch_completed.wait_for(future.done, limited_s())
+        ):
+            raise RequestTimedOutError(f"the record is still queued behind others for {where}")
+        sent = future.result()
         return sent.offset, sent.timestamp_ms
 
     def _release_sequencer(self, sequencer: Sequencer) -> None:
