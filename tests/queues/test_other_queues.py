@@ -1,8 +1,9 @@
-"""Joining warns if it adds a second queue to a topic."""
+"""Joining warns if it adds a second queue to a topic, and can be forbidden to add any."""
 
 import pytest
 
 from streambus_client import AsyncQueueConsumer
+from streambus_client.errors import GroupNotFoundError
 from tests.queues.raw import simulate
 
 
@@ -23,3 +24,27 @@ def test_only_the_join_that_adds_a_second_queue_warns(caplog, queue, topic, coun
 
     simulate(scenario)
     assert caplog.text.count(f"queue {queue!r} is new on topic {topic!r}") == count
+
+
+@pytest.mark.parametrize("create", [False, True], ids=["by the client", "by the broker"])
+def test_forbidden_join_fails_until_the_queue_exists_with_its_topic(create):
+    async def scenario(world):
+        def consumer(queue, topic):
+            cluster = world.cluster
+            return AsyncQueueConsumer(
+                cluster.address, topic, group=queue, create=create, random=cluster.random
+            )
+
+        await world.admin.create_queue("mail", "mails")
+        for queue, topic in (("typo", "mails"), ("mail", "jobs")):
+            async with consumer(queue, topic) as refused:
+                with pytest.raises(GroupNotFoundError, match="streambus group create"):
+                    await refused.poll(timeout=3)
+        assert {each.name for each in await world.admin.list_groups()} == {"mail", "plain"}
+        assert {e.topic for e in (await world.admin.describe_queue("mail")).partitions} == {"mails"}
+        await world.admin.create_queue("mail", "jobs")
+        async with consumer("mail", "jobs") as allowed:
+            assert await allowed.poll(timeout=3) == []
+            assert allowed.health().state == "reading"
+
+    simulate(scenario, brokers=1, auto_create_queues=not create)

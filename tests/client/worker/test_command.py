@@ -52,7 +52,8 @@ class Site:
                 producer.send("jobs", name.encode())
 
     def start(self, options=QUEUE, handler="jobs:handle", topic="jobs", processes=1, python=PYTHON):
-        line = f"worker {handler} -t {topic} --processes {processes} --http {self.port} {options}"
+        topic = f"-t {topic}" if topic else ""
+        line = f"worker {handler} {topic} --processes {processes} --http {self.port} {options}"
         command = *python, "-P", "-W", "error", "-m", "streambus_client", *line.split()
         with (self.folder / "log").open("a") as log:
             worker = subprocess.Popen(
@@ -161,6 +162,38 @@ def test_time_limit_kills_a_job_that_holds_the_gil_and_its_subprocess(site):
     assert sorted(each[:2] for each in site.calls(3)) == [("fine", 1), ("hang", 1), ("hang", 2)]
     wait_dead(*(pid for each in site.calls() if each.detail for pid in each[2:]))
     assert site.metric("replacements_total", reason="time_limit") == 2
+
+
+@pytest.mark.parametrize(
+    "queues", ["--queue mail=jobs --queue pdf=pdfs", "--queue mail -t pdfs --queue pdf -t jobs"]
+)
+def test_queues_share_a_child_and_keep_their_own_topics_and_attempts(site, queues):
+    with Admin(site.broker.address) as admin, Producer(site.broker.address) as producer:
+        admin.create_queue("pdf", "pdfs", retry=Retry(3, wait_ms=10), dead_letters="dead")
+        producer.send("pdfs", b"unpicklable")
+    site.send("fine", "sys.exit")
+    options = "--no-create --child-failures-max 0 --on-final-failure jobs:mark_failed"
+    worker = site.start(f"{queues} {options}", topic=None)
+    assert len(site.dead(2)) == len(site.final_failures()) == 2
+    assert Counter(e.name for e in site.calls(6)) == {"fine": 1, "sys.exit": 2, "unpicklable": 3}
+    assert len({each.pid for each in site.calls()}) == 1
+    assert site.metric("queue_jobs_total", queue="pdf", outcome="raised") == 3
+    assert site.metric("queue_dead_letters_total", queue="mail") == 1
+    assert site.metric("dead_letters_total") == 2
+    assert list(json.loads(site.get("/health")[1])["queues"]) == ["mail", "pdf"]
+    stop(worker)
+
+
+def test_mistyped_queue_or_topic_stops_the_worker_and_creates_nothing(site):
+    for options, code, message in (
+        ("--queue mail --queue first", 5, "queue 'first'"),
+        ("--queue mail --queue second=dead --no-create", 5, "queue 'second'"),
+        ("--queue mail --queue third=jobs", 2, "belongs to mail and third"),
+    ):
+        assert site.start(options, topic=None).wait(60) == code
+        assert message in site.log()
+    with Admin(site.broker.address) as admin:
+        assert [each.name for each in admin.list_groups()] == ["mail"]
 
 
 def test_bloated_or_old_child_is_replaced_between_jobs(site):
@@ -359,6 +392,24 @@ def test_replacement_that_cannot_be_imported_stops_the_worker_without_an_attempt
     assert site.next_job() == ("later", 1)
 
 
+def test_reload_finishes_the_running_job_and_survives_broken_code(site):
+    module = site.folder / "jobs.py"
+    source = module.read_text()
+    site.send("wait", "later")
+    worker = site.start(f"{QUEUE} --reload --stop-timeout inf")
+    site.calls(1)
+    module.write_text("half an edit")
+    wait_until(lambda: "reloading" in site.log())
+    (site.folder / "go").touch()
+    wait_until(lambda: "SyntaxError" in site.log())
+    assert [site.get(f"/health/{each}")[0] for each in ("live", "ready")] == [200, 503]
+    module.write_text(source.replace(".strip()", ".upper()"))
+    assert [each[:2] for each in site.calls(2)] == [("wait", 1), ("LATER", 1)]
+    module.unlink()
+    wait_until(lambda: "jobs is not a module" in site.log())
+    stop(worker)
+
+
 def test_group_without_dead_letters_stops_at_a_failed_record(site):
     site.send("give up")
     assert site.start("--group billing").wait(60) == 1
@@ -370,7 +421,8 @@ def test_group_without_dead_letters_stops_at_a_failed_record(site):
     [
         ("a:b", "either --queue NAME or --group NAME"),
         ("a:b --queue q --group g", "either --queue NAME or --group NAME"),
-        ("a:b --queue q --queue r", "--queue takes one name"),
+        ("a:b --queue q --queue r=", "is not NAME or NAME=TOPIC"),
+        ("a:b --queue q --reload --reload-dir absent", "is not a folder"),
         ("a:b -g g -g h", "--group takes one name"),
         ("a.py:b --queue q", "is not MODULE:NAME"),
         ("a.b --queue q", "is not MODULE:NAME"),

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import typer
 
+from streambus_client.inputs.options import report_repeats
 from streambus_migrate._version import COMMIT, __version__
 from streambus_migrate.commands import acls, config, connectors, copy, cutover, schemas
 
@@ -52,4 +53,4 @@ def _options(
 
 def main() -> None:
     """Run ``streambus-migrate``."""
-    app(prog_name="streambus-migrate")
+    report_repeats(typer.main.get_command(app))(prog_name="streambus-migrate")

@@ -37,6 +37,21 @@ class _Parser(argparse.ArgumentParser):
         return super().format_help().replace("usage: ", "Usage: ", 1)
 
 
+class _StoreLast(argparse.Action):
+    """Stores an option's value, and warns if that replaces an earlier one."""
+
+    _is_given = False
+
+    def __call__(
+        self, _: object, namespace: object, values: object, name: str | None = None
+    ) -> None:
+        if self._is_given:
+            problem = f"{name} is given more than once; only the last value is used"
+            sys.stderr.write(f"streambus: {problem}\n")
+        self._is_given = True
+        setattr(namespace, self.dest, values)
+
+
 def build_parser(program: str = STANDALONE_PROGRAM) -> argparse.ArgumentParser:
     """Build the argument parser; ``program`` is the command name shown in the help."""
     parser = _Parser(prog=program, description="Inspect a tree without modifying it, or repair it.")
@@ -51,6 +66,7 @@ def build_parser(program: str = STANDALONE_PROGRAM) -> argparse.ArgumentParser:
         ("repair", "salvage a corrupt tree and report lost data; exit code 8 if data was lost"),
     ):
         action = actions.add_parser(name, help=text, description=text)
+        action.register("action", None, _StoreLast)
         action.add_argument("directory", type=_path, help="the tree's directory")
         action.add_argument(
             "-o",

@@ -17,6 +17,25 @@ class _HelpFormatter(argparse.HelpFormatter):
         return text[:1].upper() + text[1:]
 
 
+class Flags(argparse.Namespace):
+    """The values of flags whose defaults are None.
+
+    Attributes:
+        warnings: Names each flag whose value a later one has replaced. It is not among `vars`.
+    """
+
+    __slots__ = ("warnings",)
+
+    def __init__(self) -> None:
+        self.warnings: list[str] = []
+
+    def __setattr__(self, name: str, value: object) -> None:
+        if getattr(self, name, None) not in (None, value):
+            flag = f"--{name.replace('_', '-')}"
+            self.warnings.append(f"{flag} is given more than once; only the last value is used")
+        super().__setattr__(name, value)
+
+
 class FlagParser(argparse.ArgumentParser):
     """An argument parser for commands without positional arguments.
 

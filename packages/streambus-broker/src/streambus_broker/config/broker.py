@@ -471,6 +471,9 @@ class BrokerConfig(ConfigAliases):
     )  # fmt: skip
 
     auto_create_topics: bool = setting(False, "create a topic on the first produce to it")
+    auto_create_queues: bool = setting(
+        True, "let a joining consumer create a queue or share group, or add a topic to one"
+    )
     producers_per_partition_max: int = setting(
         2_000,
         "idempotent producers per partition with unpacked state; up to 50,000 more are packed,"

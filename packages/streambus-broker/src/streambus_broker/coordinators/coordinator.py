@@ -202,6 +202,8 @@ class Coordinator:
             share.check_usable(
                 self.shard, request.group, request.kind, self._node.state.cluster.level
             )
+            if not (self._node.config.auto_create_queues or request.leaving):
+                share.check_defined(self._group(request.group), request.member_id, request.topics)
         self._check_not_classic(request.group)
         now_s = self.now_s()
         group = self._group(request.group)

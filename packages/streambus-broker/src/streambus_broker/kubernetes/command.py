@@ -70,10 +70,14 @@ def manifest(
     for path in file or ():
         with options.usage_errors("--values"):
             given = deep_merge(given, _read(path))
+    keys = set()
     for text in value or ():
         key, equals, content = text.partition("=")
         if not equals:
             raise typer.BadParameter(f"--set {text}: write NAME=VALUE")
+        if key in keys:
+            options.warn_of_repeat(key)
+        keys.add(key)
         try:
             given[key] = parse_json(content, key)
         except ValueError:

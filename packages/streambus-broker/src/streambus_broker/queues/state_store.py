@@ -20,6 +20,9 @@ from streambus_broker.network.peers import PeerError
 from streambus_protocol import (
     COORDINATION_PARTITIONS,
     COORDINATION_TOPIC,
+    SHARE_KIND,
+    DescribeGroupsRequest,
+    DescribeGroupsResponse,
     ErrorCode,
     QueueResult,
     ReadQueueStateRequest,
@@ -149,11 +152,35 @@ class StateStore:
             if owner.partition_id not in group.queues:
                 # A queue begins a topic in all partitions, even if its members fetch only some.
                 topics = (owner.topic,) if request.create else ()
+                added = set(topics) - {each.topic for each in group.queues.values()}
+                if added and not self._node.config.auto_create_queues:
+                    raise unknown_group_error(owner.group)
                 coordinator.create_queue(group.name, group.value.group_type, topics)
+                if added and group.value.group_type == SHARE_KIND:
+                    self._jobs.spawn(self._warn_of_other_queues(group.name, owner.topic))
             _store(coordinator, group, owner.partition_id, share.take_over(group, owner))
         response = share.read(group, owner, request.first_page)
         await coordinator.committed()
         return response
+
+    async def _warn_of_other_queues(self, name: str, topic: str) -> None:
+        """Log for Kafka's clients what a native consumer logs before it joins."""
+        node, local = self._node, self._coordinators.groups()
+        readers = {g.name for g in local for each in g.queues.values() if each.topic == topic}
+        leaders = {each.leader for each in node.state.topics[COORDINATION_TOPIC].partitions}
+        for leader in sorted(leaders - {node.config.node_id, -1}):
+            with contextlib.suppress(PeerError):
+                listed = (await self._describe(leader, None)).groups
+                if queues := tuple(each.name for each in listed if each.kind == SHARE_KIND):
+                    found = (await self._describe(leader, queues)).groups
+                    readers |= {g.name for g in found for e in g.partitions if e.topic == topic}
+        if others := readers - {name}:
+            event = "a share group is new on a topic that has a queue; finished jobs may run again"
+            node.cluster_logger.warning("queue", event, group=name, topic=topic, other=min(others))
+
+    async def _describe(self, broker: int, names: tuple[str, ...] | None) -> DescribeGroupsResponse:
+        request = DescribeGroupsRequest(names, details=names is not None)
+        return await self._transport.request(broker, request, DescribeGroupsResponse, _TIMEOUT_S)
 
     async def serve_write(self, request: WriteQueueStateRequest) -> WriteQueueStateResponse:
         """Handle WRITE_QUEUE_STATE."""

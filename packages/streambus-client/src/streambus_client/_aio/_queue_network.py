@@ -26,7 +26,7 @@ from streambus_client._network.operations import (
     connect_timeout_s,
 )
 from streambus_client._queue.core import QueueCore
-from streambus_client._queue.other_queues import warn_of_other_queues
+from streambus_client._queue.other_queues import require_queue, warn_of_other_queues
 from streambus_client.errors import (
     ClientClosedError,
     ClientError,
@@ -244,14 +244,18 @@ class QueueNetwork:
 
     async def _send_heartbeats(self) -> None:
         core, session, backoff = self.core, self._session, self._session.backoff()
-        is_checked = False
+        options, is_checked = self._options, not self._options.create
         while not core.closing:
             has_responded = False
             with self.lock:
                 core.membership.job_started_at = core.ledger.oldest_start()
             try:
+                if not (options.create or core.membership.joined):
+                    await self._runner.run(require_queue(session, options.group, options.topics))
+                    if core.closing:
+                        return
                 if not is_checked:
-                    check = warn_of_other_queues(session, self._options.group, self._options.topics)
+                    check = warn_of_other_queues(session, options.group, options.topics)
                     is_checked = await self._runner.run(check)
                     if is_checked:
                         continue  # the consumer may be closing by now
@@ -264,6 +268,8 @@ class QueueNetwork:
                 with self.lock:
                     refusal = self._old_broker_error() or error
                     core.fetcher.on_problem(_COORDINATOR, refusal, session.clock())
+                    if refusal.code == ErrorCode.UNKNOWN_GROUP:  # joining may not create it
+                        core.fetcher.fatal[_COORDINATOR] = refusal
             self.wake()
             if has_responded:
                 is_checked = True

@@ -113,9 +113,9 @@ def _run(arguments: list[str]) -> int:
         if first == "--version":
             return _print_version()
         if first in ("-b", "--brokers") and arguments:
-            os.environ[BROKERS_VARIABLE] = arguments.pop(0)
+            _set_brokers(arguments.pop(0), arguments)
         elif first.startswith("--brokers="):
-            os.environ[BROKERS_VARIABLE] = first.partition("=")[2]
+            _set_brokers(first.partition("=")[2], arguments)
         elif first == "--complete" and arguments:
             from streambus_client._cli._candidates import print_candidates
 
@@ -129,6 +129,16 @@ def _run(arguments: list[str]) -> int:
             return _run_command(first, arguments)
     _print_help()
     return 2
+
+
+def _set_brokers(brokers: str, later_arguments: list[str]) -> None:
+    os.environ[BROKERS_VARIABLE] = brokers
+    if any(
+        each == "--brokers" or each.startswith(("-b", "--brokers=")) for each in later_arguments
+    ):
+        from streambus_client.inputs.options import warn_of_repeat
+
+        warn_of_repeat("--brokers")
 
 
 def _run_command(name: str, arguments: list[str]) -> int:

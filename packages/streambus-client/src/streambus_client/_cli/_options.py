@@ -78,11 +78,13 @@ def parse_settings(settings: list[str] | None, option: str = "--config") -> dict
     Raises:
         typer.BadParameter: there is no ``=``.
     """
-    parsed = {}
+    parsed: dict[str, str] = {}
     for setting in settings or []:
         name, equals, value = setting.partition("=")
         if not equals or not name:
             raise typer.BadParameter(f"{setting!r} is not NAME=VALUE", param_hint=option)
+        if parsed.get(name, value) != value:
+            options.warn_of_repeat(name)
         parsed[name] = value
     return parsed
 

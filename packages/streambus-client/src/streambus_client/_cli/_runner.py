@@ -139,6 +139,7 @@ def load_command(target: str) -> Any:
     import typer
 
     from streambus_client._cli._help import apply_help_style
+    from streambus_client.inputs.options import report_repeats
 
     module_name, _, attribute = target.partition(":")
     loaded = getattr(importlib.import_module(module_name), attribute)
@@ -148,4 +149,4 @@ def load_command(target: str) -> Any:
         app.command()(loaded)
     app.rich_markup_mode = None
     app._add_completion = False
-    return apply_help_style(typer.main.get_command(app))
+    return report_repeats(apply_help_style(typer.main.get_command(app)))

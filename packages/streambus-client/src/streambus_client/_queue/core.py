@@ -59,6 +59,7 @@ if TYPE_CHECKING:
     from streambus_client._network.operations import Session
     from streambus_client._queue.demand import Run, Waiter, Worker
     from streambus_client._queue.leader import Delivery, Exchange
+    from streambus_client._queue.slots import Slots
 
 _LINGER_S = 0.025
 """How long an acknowledgement waits for others while the program is busy."""
@@ -72,9 +73,12 @@ class QueueOptions(NamedTuple):
     topics: tuple[str, ...]
     group: str
     handler_timeout_s: float
+    create: bool = True
 
     @classmethod
-    def make(cls, topics: object, group: str, handler_timeout_ms: float) -> QueueOptions:
+    def make(
+        cls, topics: object, group: str, handler_timeout_ms: float, *, create: object = True
+    ) -> QueueOptions:
         """Validate and convert the options.
 
         Raises:
@@ -84,7 +88,10 @@ class QueueOptions(NamedTuple):
         if any("*" in name for name in names):
             raise InvalidArgumentError("topics", "has a pattern; name each topic of a queue")
         check_name("group", group, NAME_CHARACTERS_MAX)
-        return cls(names, group, validate_duration("handler_timeout_ms", handler_timeout_ms) / 1000)
+        if not isinstance(create, bool):
+            raise InvalidArgumentError("create", f"is {create!r}; use True or False")
+        timeout_s = validate_duration("handler_timeout_ms", handler_timeout_ms) / 1000
+        return cls(names, group, timeout_s, create)
 
 
 class QueueWorkerArguments(TypedDict, total=False):
@@ -107,6 +114,7 @@ class QueueCore:
 
     Attributes:
         run: The run in progress.
+        slots: A limit that the run shares with the consumers of other queues.
         stopped: Whether ``stop`` was called, and no run or loop has ended since.
         closing: Whether the member must give up its records. Both may be set without the lock.
         stops: How often ``stop`` has ended a loop, which also ends those in other threads or tasks.
@@ -128,6 +136,7 @@ class QueueCore:
         self.polls = Polls(self._window, timeout_s)
         self.hazards = Hazards(session.warn, manual=False)
         self.run: Run | None = None
+        self.slots: Slots | None = None
         self.stopped = self.closing = False
         self.stops = 0
         self._session = session
@@ -147,7 +156,8 @@ class QueueCore:
         if self.closing:
             return due_at if self._plan_close(now) else None
         window.follow(self.fetcher.round_trip_s())
-        window.update(1 if run is None else run.options.workers)
+        workers = 1 if run is None else run.options.workers
+        window.update(workers if self.slots is None else self.slots.share())
         free, hold_s = self.polls.free_count(now), self.polls.hold_s
         if run is not None:
             due_at = min(due_at, self._supervise(run, now))
@@ -156,6 +166,10 @@ class QueueCore:
         hold_s += window.network_s if hold_s else 0
         if ledger.return_unstarted(lambda each: each.arrived_at + hold_s <= now):
             window.size = 0
+        if self.slots is not None and run is not None:
+            if not ledger.ready:
+                due_at = min(due_at, self.slots.expire(run, now, HOLD_S + window.network_s))
+            free = free and min(free, self.slots.demand(run) * run.batch_size)
         if now >= ledger.check_at:
             ledger.check(now)
         if run is not None:
@@ -315,6 +329,8 @@ class QueueCore:
             raise already_running_error()
         self.run, self._status.ended, self._window.size = run, None, 0
         self.ledger.running = run.active
+        if self.slots is not None:
+            self.slots.add(run, self._wake)
         if self.stopped:
             run.stopping = True
         self._wake()
@@ -333,11 +349,13 @@ class QueueCore:
         if run.idle and self.ledger.ready:
             if (due_at := self._batch_due_at(run)) > now:
                 return due_at
-            run.idle.popitem()[0].notify()
+            if self.slots is None or self.slots.request(run):
+                run.idle.popitem()[0].notify()
         return math.inf
 
     def _batch_due_at(self, run: Run) -> float:
-        if 0 < self.ledger.unstarted_count < run.batch_size:
+        has_waited = self.slots is not None and self.slots.is_waiting(run)
+        if 0 < self.ledger.unstarted_count < run.batch_size and not has_waited:
             return self.ledger.ready[0].arrived_at + run.options.batch_wait_ms / 1000
         return -math.inf
 
@@ -351,7 +369,7 @@ class QueueCore:
         """
         if task is None:
             return self._begin_task(run, worker, now)
-        if run.batch_size == 1 and task.records and not (run.stopping or run.idle):
+        if run.batch_size == 1 and task.records and not (run.stopping or run.idle or self.slots):
             delivery, offset, active = task.deliveries[0], task.records[0][2], run.active
             started, accepted = delivery.started, delivery.outcomes.get(ACCEPT)
             has_next = len(delivery.unstarted) > 1 and now < delivery.expires_at
@@ -368,17 +386,27 @@ class QueueCore:
 
     def _begin_task(self, run: Run, worker: Waiter, now: float) -> QueueTask | None:
         """Start a worker's next task, and wake another worker; or else list the worker as idle."""
-        ledger = self.ledger
-        must_wait = run.stopping or (run.options.batch_wait_ms and self._batch_due_at(run) > now)
-        task = None if must_wait else ledger.take(run.batch_size, now)
+        ledger, slots = self.ledger, self.slots
+        task = ledger.take(run.batch_size, now) if self._may_begin(run, now) else None
         if task is None:
             run.idle[worker] = None
             self._wake()
-            return None
-        run.active[task] = now
-        if run.idle and ledger.ready:
-            run.idle.popitem()[0].notify()
+        else:
+            run.active[task] = now
+            if slots is not None:
+                slots.withdraw(run)
+                if not ledger.ready:
+                    self._wake()
+            if run.idle and ledger.ready and (slots is None or self._may_begin(run, now)):
+                run.idle.popitem()[0].notify()
+        if slots is not None:
+            slots.offer(now)
         return task
+
+    def _may_begin(self, run: Run, now: float) -> bool:
+        if run.stopping or (run.options.batch_wait_ms and self._batch_due_at(run) > now):
+            return False
+        return self.slots is None or (bool(self.ledger.ready) and self.slots.request(run))
 
     def end_task(self, run: Run, task: QueueTask, now: float) -> None:
         """Accept a task's records that have no outcome, unless the run has ended."""

@@ -47,7 +47,7 @@ class Window:
         """Adapt to the round-trip time."""
         self.network_s = max(_ROUND_TRIPS * round_trip_s - HORIZON_S, 0.0)
 
-    def update(self, workers: int) -> None:
+    def update(self, workers: float) -> None:
         """Apply the latest measurements."""
         if self.finished:
             weight = max(self.finished / (self.finished + self.size), 0.1)

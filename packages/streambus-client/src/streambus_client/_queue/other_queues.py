@@ -1,4 +1,4 @@
-"""Warns when a consumer adds a second queue to a topic, as a mistyped name does."""
+"""The checks before a consumer adds its queue to a topic, as a mistyped name does."""
 
 from __future__ import annotations
 
@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING
 
 from streambus_client._admin.groups import fetch_description, list_groups
 from streambus_client._backoff import FAILOVER_S
-from streambus_client.errors import ClientError, GroupNotFoundError
-from streambus_protocol import SHARE_KIND
+from streambus_client.errors import ClientError, GroupNotFoundError, error_for
+from streambus_protocol import SHARE_KIND, ErrorCode
 
 if TYPE_CHECKING:
     from streambus_client._network.operations import Operation, Session
@@ -38,6 +38,22 @@ def warn_of_other_queues(session: Session, name: str, topics: tuple[str, ...]) -
                         " again. Check the names; to avoid this warning, create the queue first"
                     )
     return True
+
+
+def require_queue(session: Session, name: str, topics: tuple[str, ...]) -> Operation[set[str]]:
+    """Check that joining would create no queue, and add no topic to one; return all its topics.
+
+    Raises:
+        GroupNotFoundError: The queue does not exist, or does not read one of the topics.
+    """
+    known = yield from _topics_of(session, name, session.clock() + FAILOVER_S)
+    missing = sorted(set(topics) - known)
+    if known and not missing:
+        return known
+    problem = f"does not read {', '.join(missing)}" if known else "does not exist or has no topic"
+    options = "".join(f" --queue {each}" for each in missing or ["TOPIC"])
+    detail = f"it {problem}; check the names, or run `streambus group create {name}{options}`"
+    raise error_for(ErrorCode.UNKNOWN_GROUP, f"queue {name!r}", detail)
 
 
 def _topics_of(session: Session, name: str, deadline: float) -> Operation[set[str]]:

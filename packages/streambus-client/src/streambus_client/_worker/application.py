@@ -34,7 +34,7 @@ class Application(TypedReader):
         lifespans: Each returns a context manager around all jobs.
         wrappers: Each returns a context manager around one job.
         final_failure_hooks: Each is called with a job that has no further attempt, and its error.
-        topics: The names of the topics.
+        topics: The names of the setup's topics, in its order.
 
     Raises:
         InvalidArgumentError: A function or a topic does not exist, or is of the wrong kind.
@@ -48,7 +48,9 @@ class Application(TypedReader):
         self.wrappers = [_load_context_function(each, 1) for each in setup.wrappers]
         self.final_failure_hooks = [_load_function(each, 2) for each in setup.final_failure_hooks]
         topics = [_load_topic(each) if ":" in each else each for each in setup.topics]
-        self.topics = [topic_name(each) for each in self._declare_types(topics)]
+        if topics:
+            self._declare_types(topics)
+        self.topics = [topic_name(each) for each in topics]
 
     def decode(self, job: Job) -> Job:
         """Convert a job to the handler's argument, leaving the job as it is.
@@ -151,7 +153,7 @@ def _check_signature(reference: str, function: Callable[..., Any], argument_coun
         pass  # some compiled functions have no signature
 
 
-def _load_topic(reference: str) -> object:
+def _load_topic(reference: str) -> Any:
     if not isinstance(topic := _load(reference), ReadableTopic | str):
         raise InvalidArgumentError(reference, f"is a {type(topic).__name__}, not a Topic")
     return topic

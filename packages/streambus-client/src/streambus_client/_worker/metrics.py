@@ -4,11 +4,24 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from itertools import accumulate
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from streambus_client._worker.limits import Reason
+from streambus_client.runtime.metrics import labels, render
 
 _BUCKETS_S = (0.001, 0.005, 0.025, 0.1, 0.25, 1.0, 2.5, 10.0, 30.0, 120.0, 600.0, 3600.0)
+_OUTCOMES = ("returned", "postponed", "raised", "killed")
+
+
+class QueueStatus(NamedTuple):
+    """One consumer's part of the `Status` attributes of the same names."""
+
+    ok: bool
+    state: str
+    reason: str
+    dead_letters: int
+    unconfirmed: int
+    set_aside: int
 
 
 class Status(NamedTuple):
@@ -16,7 +29,7 @@ class Status(NamedTuple):
 
     Attributes:
         ok: Whether the worker can take jobs.
-        state: ``starting``, ``draining``, or the state of its consumer.
+        state: ``starting``, ``draining``, or the state of its least healthy consumer.
         reason: An explanation of the state; may be empty.
         processes: The children that have loaded the application.
         busy: The children that run a job.
@@ -25,6 +38,7 @@ class Status(NamedTuple):
         dead_letters: The records that the worker has given up.
         unconfirmed: The queue records whose acknowledgement has failed.
         set_aside: The jobs that wait for a worker that can run them.
+        queues: The `QueueStatus` of each queue, as a dictionary.
     """
 
     ok: bool
@@ -37,6 +51,7 @@ class Status(NamedTuple):
     dead_letters: int
     unconfirmed: int
     set_aside: int
+    queues: dict[str, dict[str, Any]]
 
 
 class Counts:
@@ -48,13 +63,22 @@ class Counts:
 
     def __init__(self) -> None:
         self.replacements = dict.fromkeys(Reason, 0)
-        self._calls = dict.fromkeys(("returned", "postponed", "raised", "killed"), 0)
+        self._calls = dict.fromkeys(_OUTCOMES, 0)
+        self._queue_calls: dict[tuple[str, str], int] = {}
+        self._queue_of: dict[str, str] = {}
         self._buckets = [0] * (len(_BUCKETS_S) + 1)
         self._total_s = 0.0
 
-    def on_call(self, outcome: str, duration_s: float) -> None:
+    def set_queues(self, topics: dict[str, list[str]]) -> None:
+        """Count the calls of each queue too, given its topics."""
+        self._queue_of = {topic: queue for queue, names in topics.items() for topic in names}
+        self._queue_calls = {(queue, outcome): 0 for queue in topics for outcome in _OUTCOMES}
+
+    def on_call(self, topic: str, outcome: str, duration_s: float) -> None:
         """Count a call of the handler."""
         self._calls[outcome] += 1
+        if queue := self._queue_of.get(topic):
+            self._queue_calls[queue, outcome] += 1
         self._buckets[bisect_left(_BUCKETS_S, duration_s)] += 1
         self._total_s += duration_s
 
@@ -65,8 +89,13 @@ class Counts:
             f'_bucket{{le="{bound}"}}': count for bound, count in buckets
         }
         durations |= {"_sum": self._total_s, "_count": sum(self._buckets)}
-        calls = {f'{{outcome="{name}"}}': count for name, count in self._calls.items()}
-        ended = {f'{{reason="{name}"}}': count for name, count in self.replacements.items()}
+        calls = {labels(outcome=name): count for name, count in self._calls.items()}
+        ended = {labels(reason=name): count for name, count in self.replacements.items()}
+        queue_calls = {labels(queue=q, outcome=o): n for (q, o), n in self._queue_calls.items()}
+
+        def by_queue(key: str) -> dict[str, int]:
+            return {labels(queue=name): int(each[key]) for name, each in status.queues.items()}
+
         families = (
             ("ready", "gauge", "1 if the worker can take jobs.", int(status.ok)),
             ("processes", "gauge", "Children that have started.", status.processes),
@@ -79,11 +108,9 @@ class Counts:
             ("replacements_total", "counter", "Children that have ended.", ended),
             ("dead_letters_total", "counter", "Records given up.", status.dead_letters),
             ("unconfirmed_total", "counter", "Failed acknowledgements.", status.unconfirmed),
+            ("queue_ready", "gauge", "1 if the worker can read the queue.", by_queue("ok")),
+            ("queue_set_aside_jobs", "gauge", "Jobs that it cannot run.", by_queue("set_aside")),
+            ("queue_jobs_total", "counter", "Calls of the handler.", queue_calls),
+            ("queue_dead_letters_total", "counter", "Records given up.", by_queue("dead_letters")),
         )
-        lines = []
-        for suffix, kind, text, values in families:
-            name = f"streambus_worker_{suffix}"
-            samples = values.items() if isinstance(values, dict) else [("", values)]
-            lines += [f"# HELP {name} {text}", f"# TYPE {name} {kind}"]
-            lines += [f"{name}{labels} {value}" for labels, value in samples]
-        return "\n".join(lines) + "\n"
+        return render("streambus_worker", families)

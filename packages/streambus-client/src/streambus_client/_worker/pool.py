@@ -172,7 +172,7 @@ class Pool:
         self._release(child)
 
     async def _send(
-        self, message: object, *, is_retry: bool
+        self, message: tuple[int, Job] | Report, *, is_retry: bool
     ) -> tuple[Child, Failure | Exit | None]:
         """Pass a message to an idle child, which the caller then holds."""
         for _ in range(self._size + 1):  # every child may have died while it was idle
@@ -185,7 +185,7 @@ class Pool:
                 break
         return child, response
 
-    async def _call(self, child: Child, message: object) -> Failure | Exit | None:
+    async def _call(self, child: Child, message: tuple[int, Job] | Report) -> Failure | Exit | None:
         child.busy_since = began_at = monotonic()
         outcome: str | None = "killed"
         try:
@@ -198,7 +198,8 @@ class Pool:
         finally:
             child.busy_since = None
             if outcome and not isinstance(message, Report):
-                self.counts.on_call(outcome, monotonic() - began_at)
+                record = job[0] if isinstance(job := message[1], list) else job
+                self.counts.on_call(record.topic, outcome, monotonic() - began_at)
         return response
 
     def _release(self, child: Child) -> None:

@@ -6,7 +6,7 @@ import datetime as dt
 import sys
 from contextlib import contextmanager
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import typer
 
@@ -77,3 +77,36 @@ def time_ms(text: str, option: str) -> int:
     if moment.note:
         sys.stderr.write(f"streambus: {moment.note}\n")
     return moment.ms
+
+
+def warn_of_repeat(name: str) -> None:
+    """Say that an option, or a key within one, has lost its earlier values."""
+    sys.stderr.write(f"streambus: {name} is given more than once; only the last value is used\n")
+
+
+def report_repeats(command: Any) -> Any:
+    """Make a click command and its subcommands warn of repeated options; return the command."""
+    make_parser = command.make_parser
+
+    def make_reporting_parser(context: Any) -> Any:
+        parser = make_parser(context)
+        parse = parser.parse_args
+
+        def parse_and_report(args: list[str]) -> Any:
+            values, rest, order = parse(args=args)
+            for each in dict.fromkeys(order):
+                if order.count(each) > 1 and _keeps_one_value(each):
+                    warn_of_repeat(max(each.opts, key=len))
+            return values, rest, order
+
+        parser.parse_args = parse_and_report
+        return parser
+
+    command.make_parser = make_reporting_parser
+    for child in getattr(command, "commands", {}).values():
+        report_repeats(child)
+    return command
+
+
+def _keeps_one_value(option: Any) -> bool:
+    return not (option.multiple or option.count or (option.is_flag and not option.secondary_opts))

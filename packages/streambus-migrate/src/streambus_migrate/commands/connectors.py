@@ -66,6 +66,9 @@ def connectors(
         if (absent := set(names or ()) - {each.name for each in found}) or not found:
             raise typer.BadParameter(f"there is no connector {', '.join(sorted(absent))}".strip())
         pairs = dict(each.split("=", 1) for each in changes or ())
+        for key in pairs:
+            if sum(each.startswith(f"{key}=") for each in changes or ()) > 1:
+                options.warn_of_repeat(key)
         drafts = conversion.convert_all(found, defaults, pairs)
         count = sum(not each.refusals for each in drafts)
         if output and count:

@@ -81,6 +81,20 @@ def check_usable(shard: Shard, name: str, kind: str, level: int) -> None:
         raise _wrong_kind_error(name, is_queue=False)
 
 
+def check_defined(group: Group, member_id: str, topics: Iterable[str]) -> None:
+    """Refuse a subscription that would create a queue, or add a topic to it."""
+    member = group.members.get(member_id)
+    new = set(topics).difference(member.topics if member else ())
+    if new:
+        new -= {each.topic for each in group.queues.values()}
+    if new or group.value is None:
+        raise RefusedError(
+            ErrorCode.UNKNOWN_GROUP,
+            f"there is no queue {group.name!r} on {', '.join(sorted(new))}, and auto_create_queues"
+            " is off; check the names, or run `streambus group create`",
+        )
+
+
 def create(
     group: Group, kind: str, partitions: Iterable[AssignablePartition], new_from: int, now_ms: int
 ) -> list[Entry]:

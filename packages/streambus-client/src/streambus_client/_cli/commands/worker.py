@@ -1,17 +1,17 @@
-"""``streambus worker``: runs a handler for a queue or a consumer group, in child processes."""
+"""``streambus worker``: runs a handler for queues or a consumer group, in child processes."""
 
 import asyncio
 import math
 import os
 from contextlib import suppress
 from enum import StrEnum
-from functools import partial
 from itertools import chain
+from pathlib import Path
 from typing import Annotated, Any
 
 import typer
 
-from streambus_client import AsyncConsumer, AsyncQueueConsumer, Retry
+from streambus_client import Retry
 from streambus_client._addresses import Address, parse_addresses
 from streambus_client._cli._options import DEFAULT_BROKERS, Brokers
 from streambus_client._cli._profile import profile
@@ -20,6 +20,8 @@ from streambus_client._group.options import WORKERS_MAX
 from streambus_client._worker.limits import Limits
 from streambus_client._worker.messages import Setup
 from streambus_client._worker.service import Service, is_expected, log_to_stderr
+from streambus_client._worker.sources import Sources
+from streambus_client._worker.watcher import Watcher
 from streambus_client.errors import ClientError
 from streambus_client.inputs import options
 
@@ -61,17 +63,21 @@ def worker(
         str, typer.Argument(metavar="MODULE:HANDLER", help="A plain or async function.")
     ],
     topic: Annotated[
-        list[str],
+        list[str] | None,
         typer.Option(
             "--topic",
             "-t",
             metavar="TOPIC",
             help="A name, or MODULE:NAME of a typed Topic; repeatable.",
         ),
-    ],
-    queues: Annotated[
-        list[str] | None, typer.Option("--queue", metavar="NAME", help="The queue to join.")
     ] = None,
+    queues: Annotated[
+        list[str] | None,
+        typer.Option("--queue", metavar="NAME[=TOPIC,...]", help="A queue to join; repeatable."),
+    ] = None,
+    no_create: Annotated[
+        bool, typer.Option("--no-create", help="Fail unless each queue exists with its topics.")
+    ] = False,
     groups: Annotated[
         list[str] | None,
         typer.Option("--group", "-g", metavar="NAME", help="The consumer group to join."),
@@ -101,6 +107,13 @@ def worker(
     http: Annotated[
         str | None, typer.Option(metavar="[HOST:]PORT", help="Serve health and metrics.")
     ] = None,
+    reload: Annotated[
+        bool, typer.Option("--reload", help="Restart when a Python file changes; for development.")
+    ] = False,
+    reload_dir: Annotated[
+        list[Path] | None,
+        typer.Option(parser=options.path, metavar="DIR", help="A folder to watch; repeatable. [.]"),
+    ] = None,
     attempts: Annotated[int | None, _count("Group: attempts for each record. [5]")] = None,
     backoff: Annotated[float | None, _seconds("Group: the first retry's delay. [0.1]")] = None,
     dead_letters: Annotated[
@@ -127,11 +140,11 @@ def worker(
     )
     _check_platform(limits)
     hooks = [tuple(each or ()) for each in (lifespan, wrapper, on_final_failure)]
-    for reference in (handler, *chain(*hooks), *(each for each in topic if ":" in each)):
-        _check_reference(reference)
-    queue, group = _only("--queue", queues), _only("--group", groups)
-    if (queue is None) == (group is None):
+    if bool(queues) == bool(groups):
         raise typer.BadParameter("pass either --queue NAME or --group NAME")
+    if len(set(groups or ())) > 1:
+        raise typer.BadParameter("--group takes one name; start a worker for each")
+    group = groups[0] if groups else None
     if on_final_failure and group is not None and dead_letters is None:
         raise typer.BadParameter("with --group, --on-final-failure requires --dead-letters")
     if batch_wait and batch_size is None:
@@ -141,16 +154,14 @@ def worker(
         "batch_size": batch_size,
         "batch_wait_ms": batch_wait * 1000,
     }
-    client: dict[str, Any] = {
-        "client_id": "streambus-worker",
-        "security": profile(),
-        # The pool limits each call. This limit would include waits for a child, and bisection.
-        "handler_timeout_ms": math.inf,
-    }
-    connect: Any
-    if queue is None:
-        begin: Any = (start or _Start.earliest).name
-        connect = partial(AsyncConsumer, brokers, group=group, start=begin, **client)
+    client = {"brokers": brokers, "client_id": "streambus-worker", "security": profile()}
+    # The pool limits each call. This limit would include waits for a child, and bisection.
+    consumer: dict[str, Any] = {"handler_timeout_ms": math.inf}
+    if group is not None:
+        if no_create or not topic:
+            raise typer.BadParameter("--group requires --topic, and does not take --no-create")
+        consumer["start"] = (start or _Start.earliest).name
+        sources = Sources({group: topic}, [], False, client, consumer)
         wait_ms = (backoff or 0.1) * 1000
         arguments["retry"] = Retry(attempts or 5, wait_ms, max(wait_ms, 30_000))
         arguments |= {"dead_letters": dead_letters, "order": (order or _Order.by_key).value}
@@ -160,14 +171,18 @@ def worker(
             " set them with `streambus group create`"
         )
     else:
-        connect = partial(AsyncQueueConsumer, brokers, group=queue, **client)
+        consumer["create"] = not no_create
+        sources = Sources(*_parse_queues(queues or [], topic or []), True, client, consumer)
+    for reference in (handler, *chain(*hooks), *(e for e in sources.references if ":" in e)):
+        _check_reference(reference)
     address = None if http is None else _parse_http(http)
+    watcher = _watcher(reload_dir or [], reload=reload)
     service = Service(
-        Setup(handler, tuple(topic), brokers, *hooks), processes or _cpu_count(), limits
+        Setup(handler, sources.references, brokers, *hooks), processes or _cpu_count(), limits
     )
     log_to_stderr()
     try:
-        asyncio.run(service.run(connect, arguments, address))
+        asyncio.run(service.run(sources, arguments, address, watcher))
     except Exception as error:
         if isinstance(error, ClientError) or not is_expected(error):
             raise
@@ -176,11 +191,31 @@ def worker(
     return ExitCode.OK
 
 
-def _only(option: str, names: list[str] | None) -> str | None:
-    """Refuse several names: one of them would run the finished jobs of the others' topics."""
-    if len(set(names or ())) > 1:
-        raise typer.BadParameter(f"{option} takes one name; start a worker for each")
-    return names[0] if names else None
+def _parse_queues(queues: list[str], topics: list[str]) -> tuple[dict[str, list[str]], list[str]]:
+    """Return the topics of each queue, and those that the command line assigns to none."""
+    if topics and len(set(queues)) == 1:
+        if "=" in queues[0]:
+            print_message(f"with --topic, all of {queues[0]!r} is the name of the queue")
+        return {queues[0]: topics}, []
+    found: dict[str, list[str]] = {}
+    for text in queues:
+        name, separator, listed = text.partition("=")
+        own = [each.strip() for each in listed.split(",")] if separator else []
+        if not (name and all(own)):
+            raise typer.BadParameter(f"--queue {text!r} is not NAME or NAME=TOPIC,...")
+        if bool(found.get(name, own)) != bool(own):
+            raise typer.BadParameter(f"--queue {name} is given both with and without topics")
+        found.setdefault(name, []).extend(own)
+    return found, topics
+
+
+def _watcher(folders: list[Path], *, reload: bool) -> Watcher | None:
+    if folders and not reload:
+        raise typer.BadParameter("--reload-dir requires --reload")
+    for each in folders:
+        if not each.is_dir():
+            raise typer.BadParameter(f"{each} is not a folder", param_hint="--reload-dir")
+    return Watcher(folders or [Path.cwd()]) if reload else None
 
 
 def _check_platform(limits: Limits) -> None:
