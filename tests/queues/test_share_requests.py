@@ -57,6 +57,19 @@ def errors(client, api, **fields):
     return set(error_codes(ask(client, api, **fields))) - {0}
 
 
+def test_broker_can_forbid_creating_a_group_by_joining():
+    with (
+        EmbeddedBroker(kafka=True, auto_create_queues=False) as broker,
+        KafkaClient(broker.kafka_address) as client,
+        Admin(broker.address) as admin,
+    ):
+        fill(client)
+        join = {"group_id": "g", "member_id": "a", "subscribed_topic_names": ["t"]}
+        assert errors(client, "ShareGroupHeartbeat", **join) == {Code.GROUP_ID_NOT_FOUND}
+        admin.create_queue("g", "t")
+        assert Member(client).fetch(1).acquired_records == ((0, 0, 1),)
+
+
 def test_a_fetch_acknowledges_before_it_acquires(client):
     member = Member(client)
     assert member.fetch(4).acquired_records == ((0, 3, 1),)

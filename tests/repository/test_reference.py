@@ -78,4 +78,5 @@ def test_every_public_module_has_a_page() -> None:
         }
     inputs = ROOT.glob("packages/*/src/streambus_client/inputs/[a-z]*.py")  # its root has no names
     found ^= {"streambus_client.inputs", *(f"streambus_client.inputs.{x.stem}" for x in inputs)}
+    found.remove("streambus_client.runtime")  # only for sibling packages; it exports no name
     assert found <= set(MODULES)

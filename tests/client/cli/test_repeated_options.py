@@ -37,10 +37,12 @@ def test_options_outside_typer_warn(line, capsys, monkeypatch):
 
 
 def test_standalone_migration_command_warns(capsys, monkeypatch):
-    monkeypatch.setattr(sys, "argv", ["streambus-migrate", "copy", "--to=a", "--to=b", "--help"])
+    monkeypatch.setattr(
+        sys, "argv", ["streambus-migrate", "copy", "--rate=1", "--rate=2", "--help"]
+    )
     with pytest.raises(SystemExit):
         migrate()
-    assert f"--to {WARNING}" in capsys.readouterr().err
+    assert f"--rate {WARNING}" in capsys.readouterr().err
 
 
 def test_repeated_setting_warns(capsys):

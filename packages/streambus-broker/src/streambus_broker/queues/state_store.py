@@ -171,9 +171,9 @@ class StateStore:
         for leader in sorted(leaders - {node.config.node_id, -1}):
             with contextlib.suppress(PeerError):
                 listed = (await self._describe(leader, None)).groups
-                if queues := tuple(each.name for each in listed if each.kind == SHARE_KIND):
+                if queues := tuple(each.group for each in listed if each.kind == SHARE_KIND):
                     found = (await self._describe(leader, queues)).groups
-                    readers |= {g.name for g in found for e in g.partitions if e.topic == topic}
+                    readers |= {g.group for g in found for e in g.partitions if e.topic == topic}
         if others := readers - {name}:
             event = "a share group is new on a topic that has a queue; finished jobs may run again"
             node.cluster_logger.warning("queue", event, group=name, topic=topic, other=min(others))

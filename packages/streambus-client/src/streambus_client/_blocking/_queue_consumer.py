@@ -50,6 +50,7 @@ class QueueConsumer(HandlingClient, KeyValueGeneric[K, V]):
         topics: one or more topics. The records of a ``Topic`` are decoded to its types; an
             invalid record is logged and rejected, and one that needs another type is set aside.
         group: the queue's name. A missing queue is created, and starts at the earliest record.
+        create: False forbids creating the queue, and adding a topic to it.
         handler_timeout_ms: how long the lock of a started record is renewed. The record is then
             released. A coroutine is cancelled; a thread continues, and may still accept it.
         request_timeout_ms: the longest silence during a request.
@@ -72,6 +73,7 @@ class QueueConsumer(HandlingClient, KeyValueGeneric[K, V]):
         topics: Topics[K, V],
         *,
         group: str,
+        create: bool = True,
         handler_timeout_ms: float = 600_000,
         request_timeout_ms: float = 30_000,
         connect_timeout_ms: float = 10_000,
@@ -94,7 +96,9 @@ class QueueConsumer(HandlingClient, KeyValueGeneric[K, V]):
                 random=random,
                 security=security,
             ),
-            QueueOptions.make(self._declare_types(topics), group, handler_timeout_ms),
+            QueueOptions.make(
+                self._declare_types(topics), group, handler_timeout_ms, create=create
+            ),
         )
 
     # --- Workers ----------------------------------------------------------------------------------
@@ -232,6 +236,7 @@ class QueueConsumer(HandlingClient, KeyValueGeneric[K, V]):
             DecodeError: a valid record needs another type, and the broker is too old to delay it.
             QueueLimitError: the wait ended while a limit withheld records. Poll again.
             TopicNotFoundError: a topic has not existed since the consumer joined.
+            GroupNotFoundError: the queue does not exist on a topic, and may not be created.
             WrongGroupKindError: the name belongs to a consumer group.
             NotAllowedError: the group, a topic or a schema may not be read.
             UnsupportedByBrokerError: the cluster's release or level has no queues.

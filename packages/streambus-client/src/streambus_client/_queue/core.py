@@ -167,8 +167,7 @@ class QueueCore:
         if ledger.return_unstarted(lambda each: each.arrived_at + hold_s <= now):
             window.size = 0
         if self.slots is not None and run is not None:
-            if not ledger.ready:
-                due_at = min(due_at, self.slots.expire(run, now, HOLD_S + window.network_s))
+            due_at = min(due_at, self.slots.expire(run, now, self.fetcher.round_trip_s()))
             free = free and min(free, self.slots.demand(run) * run.batch_size)
         if now >= ledger.check_at:
             ledger.check(now)
@@ -394,7 +393,7 @@ class QueueCore:
         else:
             run.active[task] = now
             if slots is not None:
-                slots.withdraw(run)
+                slots.on_start(run, now)
                 if not ledger.ready:
                     self._wake()
             if run.idle and ledger.ready and (slots is None or self._may_begin(run, now)):

@@ -7,6 +7,7 @@ Rules:
        that has waited longest.
     3. That queue gets a short time to fetch again, so a nearer broker's queue cannot starve it.
     4. A queue that does not wait fetches even without a free slot, to learn whether it has records.
+    5. A queue that has just started a task keeps its share until such a fetch could have returned.
 """
 
 from __future__ import annotations
@@ -14,10 +15,14 @@ from __future__ import annotations
 import math
 from typing import TYPE_CHECKING
 
+from streambus_client._queue.demand import HOLD_S
+
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from streambus_client._queue.demand import Run
+
+_FETCH_S = 0.01
 
 
 class Slots:
@@ -27,6 +32,7 @@ class Slots:
         self._count = count
         self._wakes: dict[Run, Callable[[], None]] = {}
         self._waiting: dict[Run, float] = {}  # with the time at which it was offered a slot
+        self._fetching: dict[Run, float] = {}  # with the start of its latest task
 
     def add(self, run: Run, wake: Callable[[], None]) -> None:
         """Register a run; ``wake`` makes its consumer plan again."""
@@ -48,12 +54,14 @@ class Slots:
 
     def request(self, run: Run) -> bool:
         """Note that a run has records; return whether it may start a task now."""
+        self._fetching.pop(run, None)
         self._waiting.setdefault(run, math.inf)
         return run in self._offered()
 
-    def withdraw(self, run: Run) -> None:
-        """End a run's wait."""
-        self._waiting.pop(run, None)
+    def on_start(self, run: Run, now: float) -> None:
+        """Note that a run has used the slot that it requested."""
+        del self._waiting[run]
+        self._fetching[run] = now
 
     def offer(self, now: float) -> None:
         """Wake the runs whose turn has come. Call this after a task has begun or ended."""
@@ -63,14 +71,19 @@ class Slots:
         for run in offered:
             self._wakes[run]()
 
-    def expire(self, run: Run, now: float, fetch_s: float) -> float:
-        """Pass on a slot that a run has not used within ``fetch_s``; return when to check again."""
-        if run not in self._offered():
+    def expire(self, run: Run, now: float, round_trip_s: float) -> float:
+        """Pass on the slots of a run that finds no record in time; return when to check again."""
+        if run in self._fetching:
+            due_at = self._fetching[run] + _FETCH_S + 2 * round_trip_s
+        elif run in self._offered():
+            since = self._waiting[run] = min(self._waiting[run], now)
+            due_at = since + HOLD_S + 4 * round_trip_s
+        else:
             return math.inf
-        since = self._waiting[run] = min(self._waiting[run], now)
-        if now < since + fetch_s:
-            return since + fetch_s
-        self.withdraw(run)
+        if now < due_at:
+            return due_at
+        self._fetching.pop(run, None)
+        self._waiting.pop(run, None)
         self.offer(now)
         return math.inf
 
@@ -78,4 +91,13 @@ class Slots:
         return self._count - sum(len(each.active) for each in self._wakes)
 
     def _offered(self) -> list[Run]:
-        return sorted(self._waiting, key=lambda each: len(each.active))[: self._free_count()]
+        """The waiting runs that get a slot if the free ones are dealt out one by one."""
+        counts = {each: len(each.active) for each in (*self._waiting, *self._fetching)}
+        offered: list[Run] = []
+        for _ in range(self._free_count()):
+            if len(offered) == len(self._waiting):
+                break
+            counts[run := min(counts, key=counts.__getitem__)] += 1
+            if run in self._waiting and run not in offered:
+                offered.append(run)
+        return offered
