@@ -117,6 +117,9 @@ class Copies:
         print("remedy:", name, self.states(name), remedy)
         if "exclusive = true" in remedy:
             self.settings[name]["exclusive"] = True
+            if "restart the sink" in remedy:
+                self.stop(name)
+                self.start(name)
         if command := re.search("`streambus connect reset FILE ([^`]+)`", remedy):
             self.reset(*shlex.split(command[1]))
         elif listed := re.search(r" columns = (\[.*\])", remedy):

@@ -1,9 +1,11 @@
-"""A sink that lags behind compaction reports the TOAST values that it may have missed."""
+"""A sink that lags behind compaction reports the values and deletes that it may have missed."""
+
+import shutil
 
 import pytest
 
 from streambus_client import RecordColumns
-from streambus_connect._runtime.compaction import has_gap
+from streambus_connect._runtime.compaction import first_gap, has_gap
 from tests.connect.postgres.driver import LARGE
 from tests.support.waiting import wait_until
 
@@ -30,6 +32,64 @@ def test_value_that_compaction_removed_from_the_backlog_is_reported_and_repaired
     for name in ("copy", "lake"):
         copies.running[name].wait(lambda x=name: (topic, "stale", "compacted") in copies.states(x))
     copies.settle("t")
+
+
+def compact(copies, records, *, expires):
+    """Leave so many records in the topic, with or without its tombstones."""
+    admin, topic = copies.pipeline.admin, "shop.public.t"
+    config = {"cleanup_policy": "compact", "max_compaction_lag_ms": 100}
+    admin.alter_topic(topic, config=config | {"delete_retention_ms": 1 if expires else 10**8})
+    wait_until(lambda: len(copies.pipeline.records(topic)) == records, timeout_s=90, pause_s=0.2)
+    admin.alter_topic(topic, config={"delete_retention_ms": 10**8})
+
+
+@pytest.fixture
+def backlog(copies):
+    """The stopped sinks have two rows. Since then, one was deleted and the other updated."""
+    copies.both("create table t (id int primary key, n int)")
+    copies.sql("insert into t values (1, 0), (2, 0)")
+    copies.settings["shop"]["partitions"] = 1
+    copies.settle("t")
+    copies.stop("copy", "lake")
+    for statement, count in (("delete from t where id = 1", 4), ("update t set n = 1", 5)):
+        copies.sql(statement)
+        copies.pipeline.records("shop.public.t", count)
+    return copies
+
+
+@pytest.mark.streambus(retention_check_ms=200)
+def test_expired_tombstone_is_reported_and_repaired(backlog):
+    copies, state = backlog, ("shop.public.t", "stale", "tombstones")
+    compact(copies, 1, expires=True)
+    copies.start()
+    for name in ("copy", "lake"):
+        copies.running[name].wait(lambda x=name: state in copies.states(x))
+    copies.sql("delete from copy.t where id = 1")
+    copies.reset("copy", "--topic", state[0], "--accept-gap")
+    copies.settle("t")
+    assert "exclusive" not in copies.settings["copy"]
+
+
+@pytest.mark.streambus(retention_check_ms=200)
+def test_retained_tombstone_and_new_sink_raise_no_alarm(backlog):
+    copies = backlog
+    copies.sql("update t set n = 2; update t set n = 3")
+    copies.pipeline.records("shop.public.t", 7)
+    compact(copies, 2, expires=False)
+    copies.settle("t")
+    compact(copies, 1, expires=True)
+    copies.stop("lake")
+    shutil.rmtree(copies.pipeline.folder / "lake")
+    copies.settle("t")
+    assert not copies.followed
+
+
+@pytest.mark.parametrize(
+    ("start", "size_min", "expected"), [(0, 1, 0), (0, 2, 3), (4, 2, 4), (5, 1, None), (0, 3, None)]
+)
+def test_first_gap_that_can_have_held_a_delete(start, size_min, expected):
+    batch = RecordColumns("t", 0, [1, 2, 5], [0] * 3, [b""] * 3, [b""] * 3, None)
+    assert first_gap(batch, 0, start, size_min) == expected
 
 
 @pytest.mark.parametrize(

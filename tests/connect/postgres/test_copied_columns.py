@@ -21,7 +21,11 @@ SWAP = (
     " alter table pay rename to former; alter table x rename to pay"
 )
 OTHER = "alter table other add pan text; update other set pan = card from pay"
+CONVERT = "alter table pay alter {} type text using {}; update pay set card = card"
 CASES = {
+    "conversion": (EXCLUDED, CONVERT.format("note", "left(card, 4)")),
+    "conversion of a listed name": (LISTED, CONVERT.format("note", "card")),
+    "short part": (EXCLUDED, "alter table pay add x text; update pay set x = left(card, 4)"),
     "rename to a listed name": (LISTED, RENAME),
     "rename to an exact name": (NAMED, RENAME),
     "backfill of a listed name": (LISTED, REPLACE.format("card")),
@@ -55,6 +59,31 @@ def test_column_is_withheld_until_its_remedy_is_followed(shop, name):
     columns = tuple(json.loads(state.remedy.partition("columns = ")[2]))
     assert "hush" in repr(shop.open(columns=columns).drain())
     assert not shop.states()
+
+
+@pytest.mark.parametrize("column", ["note", "id"])
+def test_conversion_is_noticed_before_the_next_change(shop, column):
+    shop.open(**EXCLUDED).drain()
+    shop.sql(CONVERT.format(column, "card"))
+    assert "hush" not in repr(shop.drain() + shop.open().drain())
+    assert any(each.is_error and f"pay.{column}" in each.remedy for each in shop.context.tables)
+
+
+def test_ordinary_rewrites_withhold_nothing(shop):
+    shop.sql("alter table pay add kind text default 'ordinary', add n int")
+    shop.open(**EXCLUDED).drain()
+    for each in ("alter note type varchar", "alter id type bigint, alter n type numeric"):
+        shop.sql(f"alter table pay {each}; update pay set n = 1")
+        assert list(events(shop.open().drain())[-1]["after"]) == ["id", "note", "kind", "n"]
+    assert not shop.states()
+
+
+def test_write_that_repeats_an_excluded_value_is_reported(shop):
+    shop.open(**EXCLUDED).drain()
+    shop.sql("update pay set note = card")
+    shop.drain()
+    assert shop.has_warned("public.pay.note has published a value of the unpublished column card")
+    assert not shop.has_warned("hush")
 
 
 def test_copy_that_was_dropped_in_the_backlog_is_omitted(shop):

@@ -1,10 +1,7 @@
-from contextlib import suppress
-
 import pytest
 
 from streambus_connect._postgres.exclusions import possible_names
 from streambus_connect._postgres.shapes import Field
-from streambus_connect.errors import OutageError
 from tests.connect.postgres.driver import events, ids
 
 PAY = "create table pay (id int primary key, old int, card text, note text)"
@@ -162,8 +159,7 @@ def test_excluded_table_that_is_attached_pauses_its_root(shop, moment):
     if moment == "upgrading":
         shop.forget_extension()
         shop.open()
-    with suppress(OutageError):
-        records += shop.drain()
+    records += shop.drain()
     records += shop.reset("snapshot", "public.pay").open().drain()
     assert set(ids(records)) - {1} == {7}
     assert shop.states() == [("public.pay", "paused", "excluded_partition")]

@@ -222,6 +222,7 @@ class Sequence:
         if self.random.random() < 0.3:
             self.copies.sql(f"alter table {name} replica identity full")
         config = {"cleanup_policy": "compact", "max_compaction_lag_ms": 100}
+        config["delete_retention_ms"] = self.random.choice([100, 86_400_000])
         self.copies.pipeline.admin.alter_topic(f"shop.public.{name}", config=config)
 
     def _back_up(self, tables):

@@ -4,10 +4,11 @@ from concurrent.futures import ThreadPoolExecutor
 from random import Random
 
 import pytest
+from psycopg.conninfo import make_conninfo
 
 from streambus_connect._postgres import snapshot
-from streambus_connect.errors import OutageError
 from tests.connect.postgres.driver import TABLE, events, ids
+from tests.support.waiting import wait_until
 
 ROWS = "insert into t select generate_series(1, 10)"
 KEYS = {
@@ -95,13 +96,57 @@ def test_no_key_goes_backwards_across_rounds(shop, monkeypatch):
     assert len({each["source"]["lsn"] for each in found if each["op"] == "r"}) == 10
 
 
-def test_table_rewritten_after_the_snapshot_is_not_taken_for_empty(shop):
-    shop.sql(TABLE, ROWS, "create table a (id int primary key); insert into a values (0)")
-    shop.open().take(1)
-    shop.sql("alter table t alter id type bigint")
-    with pytest.raises(OutageError, match="rewritten"):
-        shop.drain()
-    assert ids(shop.open().drain()) == list(range(1, 11))
+@pytest.fixture
+def copying(shop):
+    """A snapshot has copied the table a, and has yet to copy t and z."""
+    shop.sql("create table a (id int primary key); insert into a values (0)", TABLE, ROWS)
+    shop.sql("create table z (id int primary key); insert into z values (20)")
+    shop.sql("alter table t add pin text default 'hush'")
+    assert ids(shop.open(exclude_columns=("*.pin",)).take(1)) == [0]
+    return shop
+
+
+@pytest.mark.parametrize(
+    ("migration", "rows"),
+    [
+        ("alter table t alter id type bigint", 10),
+        ("alter table t drop v", 10),
+        ("alter table t rename v to w; alter table t rename pin to v", 10),
+        ("alter table t rename to u", 10),
+        ("truncate t", 0),
+        ("drop table t", 0),
+    ],
+)
+def test_ddl_during_a_snapshot_delays_only_its_table(copying, migration, rows):
+    copying.sql(migration)
+    records = copying.take(1 + rows)
+    assert ids(records) == [20, *range(1, rows + 1)]
+    assert "hush" not in repr(records)
+    copying.sql("insert into z values (21)")
+    assert ids(copying.take(1)) == [21]
+
+
+def test_locked_table_lets_the_others_copy_and_stream(copying):
+    with copying.connect() as migration:
+        migration.execute("alter table t drop v")
+        copying.sql("insert into z values (21)")
+        assert ids(copying.take(2)) == [20, 21]
+    assert ids(copying.take(10)) == list(range(1, 11))
+
+
+def test_copy_that_keeps_failing_is_paused_and_continues_after_its_remedy(shop):
+    shop.sql(TABLE, ROWS, "create table z (id int primary key); insert into z values (20)")
+    shop.sql("create role copier login replication; grant select on t, z to copier")
+    shop.sql("create publication p for table t, z")
+    records = shop.open(url=make_conninfo(shop.url, user="copier"), publication="p").take(4)
+    shop.sql("revoke select on t from copier")
+    assert ids(shop.open().drain()) == [20]
+    assert shop.states() == [("public.t", "paused", "copy")]
+    shop.sql("insert into z values (21)")
+    assert ids(shop.take(1)) == [21]
+    shop.sql(shop.context.tables[0].remedy)
+    assert ids(records + shop.take(6)) == list(range(1, 11))
+    wait_until(lambda: not (shop.read() or shop.states()))
 
 
 def test_keyless_table_repeats_only_after_an_interruption(shop):

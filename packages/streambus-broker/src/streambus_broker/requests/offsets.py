@@ -10,9 +10,11 @@ from streambus_broker.log.remote_reads import DOWNLOAD_WAIT_S, when_downloaded
 from streambus_broker.network.calls import TimeSlice
 from streambus_broker.partitions.epoch_history import epoch_history
 from streambus_protocol import (
+    COMPACTED_TO,
     EARLIEST,
     LATEST,
     MAX_TIMESTAMP,
+    TOMBSTONES_FROM,
     ApiKey,
     EpochEndOffset,
     ErrorCode,
@@ -137,8 +139,13 @@ class OffsetsApi:
             return FoundOffset(*node.partition_error(topic, partition), -1, -1, -1)
         log, leader_state = replica.stored.log, replica.leading
         end = log.stable_offset if committed else log.high_watermark
-        if timestamp_ms == EARLIEST:
-            return FoundOffset(0, None, log.earliest_offset, -1, log.leader_epoch)
+        bounds = {
+            EARLIEST: log.earliest_offset,
+            COMPACTED_TO: log.compaction.cleaned_to,
+            TOMBSTONES_FROM: log.compaction.forgetting_to,
+        }
+        if timestamp_ms in bounds:
+            return FoundOffset(0, None, bounds[timestamp_ms], -1, log.leader_epoch)
         if timestamp_ms == LATEST:
             if leader_state.watermark_may_lag():
                 # A new leader's end may still be below the end that its predecessor reported.

@@ -37,8 +37,10 @@ from streambus_client.errors import (
     error_for,
 )
 from streambus_protocol import (
+    COMPACTED_TO,
     EARLIEST,
     LATEST,
+    TOMBSTONES_FROM,
     AlterTopicsRequest,
     CreateTopicsRequest,
     DeleteTopicsRequest,
@@ -208,6 +210,19 @@ def min_in_sync(config: Mapping[str, str], replica_count: int) -> int:
     """The min_insync_replicas in force under a topic's settings; a majority by default."""
     configured = config.get("min_insync_replicas", "")
     return min(int(configured), replica_count) if configured.isdecimal() else replica_count // 2 + 1
+
+
+def compaction_offsets(
+    session: Session, partitions: list[TopicPartition], deadline: float, *, tombstones: bool
+) -> Operation[dict[TopicPartition, int]]:
+    """Return how far partitions are compacted, or how far their tombstones have expired."""
+    queries = dict.fromkeys(partitions, TOMBSTONES_FROM if tombstones else COMPACTED_TO)
+    try:
+        return (yield from list_offsets(session, queries, deadline))
+    except ClientError as error:
+        if error.code != ErrorCode.INVALID_REQUEST:
+            raise
+        return dict.fromkeys(partitions, 0)
 
 
 def topic_offsets(

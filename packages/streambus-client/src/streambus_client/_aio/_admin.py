@@ -60,6 +60,7 @@ from streambus_client._admin.topics import (
     alter_topic,
     broker_health,
     cluster_info,
+    compaction_offsets,
     create_topic,
     delete_topic,
     describe_topic,
@@ -289,6 +290,24 @@ class AsyncAdmin(AsyncClient):
         """
         return await self._run(
             topic_offsets(self._session, topic_name(name), time, self._deadline())
+        )
+
+    async def compaction_offsets(
+        self, partitions: Iterable[TopicPartition], *, tombstones: bool = False
+    ) -> dict[TopicPartition, int]:
+        """Return the offsets below which each key has one record; 0 with brokers before 0.9.
+
+        Args:
+            partitions: the partitions to look up.
+            tombstones: return instead the offsets below which tombstones may have expired.
+
+        Raises:
+            TopicNotFoundError: there is no such topic.
+            BrokerUnreachableError: no broker responded in time.
+        """
+        wanted, deadline = list(partitions), self._deadline()
+        return await self._run(
+            compaction_offsets(self._session, wanted, deadline, tombstones=tombstones)
         )
 
     async def cluster(self) -> ClusterInfo:

@@ -63,6 +63,7 @@ from streambus_client._admin.topics import (
     alter_topic,
     broker_health,
     cluster_info,
+    compaction_offsets,
     create_topic,
     delete_topic,
     describe_topic,
@@ -287,6 +288,22 @@ class Admin(Client):
             BrokerUnreachableError: no broker responded in time.
         """
         return self._run(topic_offsets(self._session, topic_name(name), time, self._deadline()))
+
+    def compaction_offsets(
+        self, partitions: Iterable[TopicPartition], *, tombstones: bool = False
+    ) -> dict[TopicPartition, int]:
+        """Return the offsets below which each key has one record; 0 with brokers before 0.9.
+
+        Args:
+            partitions: the partitions to look up.
+            tombstones: return instead the offsets below which tombstones may have expired.
+
+        Raises:
+            TopicNotFoundError: there is no such topic.
+            BrokerUnreachableError: no broker responded in time.
+        """
+        wanted, deadline = list(partitions), self._deadline()
+        return self._run(compaction_offsets(self._session, wanted, deadline, tombstones=tombstones))
 
     def cluster(self) -> ClusterInfo:
         """Return one broker's view of the cluster.

@@ -4,7 +4,10 @@ Rules:
     1. A change of the settings publishes an unpublished column, and a rename does not. Only a table
        that replaces another may use the exact names in ``columns`` for its columns of those names.
     2. A new column is *unchecked* until its first values have differed from unpublished ones.
-    3. The entry ``schema.table.column#NUMBER`` in ``columns`` overrides both rules.
+    3. The entry ``schema.table.column#NUMBER`` in ``columns`` overrides the other rules.
+    4. ``ALTER TYPE ... USING`` can read any column of its row, so a column that is rewritten beside
+       an unpublished one is unchecked again. Beside an excluded one it becomes unpublished, unless
+       it is a number or a time, is in the key, or has its exact name in ``columns``.
 """
 
 from __future__ import annotations
@@ -24,6 +27,7 @@ if TYPE_CHECKING:
 
 COMMON_TYPES = frozenset({16, 21, 23, 700, 701, 1083, 1114, 1184, 1186})
 """The OIDs of booleans, short integers, floats and times, which are often equal by chance."""
+_NUMBER_AND_TIME_TYPES = COMMON_TYPES | {20, 1082, 1700}
 _NO_NAME = -1
 
 
@@ -114,6 +118,7 @@ class ColumnHistory:
                 first = entry.reviewed + 1 if former == lineage.patterns else 1
                 self._review(table, {*marks.get(table.oid, ()), *range(first, entry.width + 1)})
                 entry.reviewed = entry.width
+                self._review_rewrite(table, has_exclusion=any(marks.get(table.oid, ())))
         for table in captured.values():
             self._share(table)
         roots = (each for each in captured.values() if not each.ancestors or each.entry)
@@ -132,6 +137,33 @@ class ColumnHistory:
                 is_requested = entry.unpublished.pop(number, None) == now
                 if is_requested:
                     self.on_checked(table.oid, number, is_copy=False)
+
+    def _review_rewrite(self, table: Table, *, has_exclusion: bool) -> None:
+        """Apply rule 4."""
+        entry, fields = self.of(table.oid), table.layout.fields
+        files, versions, entry.files, entry.versions = entry.files, entry.versions, [], {}
+        if not (entry.unpublished and self._settings.withhold_new_columns):
+            return
+        entry.files = [x.layout.file for x in (table, *table.partitions) if x.layout.file]
+        entry.versions = {x.number: (x.type_oid, 0 if x.is_filled else x.altered) for x in fields}
+        if not (files and set(files).isdisjoint(entry.files)):
+            return
+        known = [each for each in fields if each.number in versions]
+        altered = [each for each in known if versions[each.number] != entry.versions[each.number]]
+        for each in (x for x in altered if x.number not in entry.unpublished):
+            name, (kind, xid) = f"{table.name}.{each.name}", versions[each.number]
+            # pg_upgrade defines all columns again.
+            is_converted = kind != each.type_oid or (xid and altered != known)
+            is_exempt = (
+                each.type_oid in _NUMBER_AND_TIME_TYPES
+                or each.name in table.layout.key
+                or name in self._settings.columns
+                or self.is_confirmed(each.number, name)
+            )
+            if has_exclusion and is_converted and not is_exempt:
+                entry.unpublished[each.number] = _NO_NAME
+            elif each.type_oid not in COMMON_TYPES and each.number not in entry.unchecked:
+                entry.unchecked.append(each.number)
 
     def _share(self, root: Table) -> None:
         """A partition's own name may be listed, which must not matter after a detach."""

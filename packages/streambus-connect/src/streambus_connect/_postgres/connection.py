@@ -16,7 +16,7 @@ import msgspec
 import psycopg
 from psycopg import sql
 from psycopg.conninfo import conninfo_to_dict
-from psycopg.pq import DiagnosticField, ExecStatus
+from psycopg.pq import DiagnosticField, ExecStatus, TransactionStatus
 
 from streambus_connect._postgres.encodings import client_codec
 from streambus_connect.errors import OutageError
@@ -136,6 +136,12 @@ class Connection:
         """End the session, and with it any temporary slot."""
         with self._lock:
             self._connection.close()
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether the session is open, and runs no statement."""
+        status = self._libpq.transaction_status
+        return status not in (TransactionStatus.ACTIVE, TransactionStatus.UNKNOWN)
 
     def probe(self) -> None:
         """Raise `OutageError` if the server has ended this session while it was idle."""

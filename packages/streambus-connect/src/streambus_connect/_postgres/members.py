@@ -8,7 +8,8 @@ Otherwise it is *stale*: it still streams, but its topic no longer adds up to th
 from __future__ import annotations
 
 import json
-from typing import TYPE_CHECKING
+import time
+from typing import TYPE_CHECKING, NamedTuple
 
 from msgspec.structs import replace
 
@@ -29,6 +30,7 @@ if TYPE_CHECKING:
 
 _HORIZON = "SELECT pg_snapshot_xmin(pg_current_snapshot())::xid"
 _WARNINGS_MAX = 10
+_RETRY_S_MAX = 30
 _EMPTY = "empty the table in its sinks, and"
 _MISSED: dict[Missed, tuple[str, str]] = {
     "truncate": ("TRUNCATE of {} was skipped", ""),
@@ -50,12 +52,19 @@ _REPAIRED = ("key", "omitted", "partition", "repeat", "alter")
 """The events after which the source replaces a table's rows by itself."""
 
 
+class _Failure(NamedTuple):
+    attempts: int
+    retry_at: float
+    state: TableState
+
+
 class Members:
     """Updates ``tables``, ``pending`` and ``cursor`` of a position.
 
     Attributes:
         can_replace: Whether snapshots have markers, by which sinks remove outdated rows.
         paused: The state of each paused table, as of the last ``reconcile``.
+        failures: The tables whose last attempt at a copy has failed.
     """
 
     def __init__(
@@ -73,6 +82,7 @@ class Members:
         self._compared: object = None
         self.can_replace = False
         self.paused: dict[str, TableState] = {}
+        self.failures: dict[str, _Failure] = {}
 
     def reconcile(self, *, snapshot: bool) -> list[str]:
         """Read the catalog, and return the added tables. ``snapshot`` schedules their copy.
@@ -105,6 +115,10 @@ class Members:
             elif position.outbox and matches(table.name, position.outbox) and table.oid not in oids:
                 self._add_outbox(table)
         position.outbox = settings.outbox
+        self.failures = {x: self.failures[x] for x in self.copying() if x in self.failures}
+        for cursor in (position.cursor, position.suspended):
+            if cursor and self.can_replace and cursor.table not in self.copying():
+                cursor.order = ""  # its marker becomes `abandoned`, so the copy starts over
         self._compare_shapes()
         self._repair()
         position.horizon = int(horizon)
@@ -115,8 +129,10 @@ class Members:
     def report(self) -> None:
         """Show each table that is not simply streaming in the task's status."""
         problem, remedy = "{} is being copied", "wait for the snapshot"
+        failed = {name: each.state for name, each in self.failures.items() if each.attempts > 1}
         copying = (
-            TableState(x, "copying", "snapshot", problem.format(x), remedy, is_error=False)
+            failed.get(x)
+            or TableState(x, "copying", "snapshot", problem.format(x), remedy, is_error=False)
             for x in self.copying()
         )
         self._context.set_tables([*self.paused.values(), *self.states(), *copying])
@@ -125,6 +141,20 @@ class Members:
         """The tables whose snapshot is running or scheduled."""
         selected = self._publication.tables
         return [x for x in self._position.pending if x in selected and x not in self.paused]
+
+    def on_copy_failed(self, table: Table, cause: str) -> None:
+        """Try again at once, because DDL only needs a newer snapshot, and then with backoff."""
+        name = table.name
+        earlier = self.failures[name].attempts if name in self.failures else 0
+        denied = next(self._publication.access_findings(table), None)
+        remedy = denied.remedy if denied else "end what locks or alters it; the source tries again"
+        state = TableState(name, "paused", "copy", f"{name} cannot be copied: {cause}", remedy)
+        retry_at = time.monotonic() + min(2**earlier - 1, _RETRY_S_MAX)
+        self.failures[name] = _Failure(earlier + 1, retry_at, state)
+
+    def may_copy(self, name: str) -> bool:
+        """Whether the backoff after a table's failed copy has ended."""
+        return name not in self.failures or time.monotonic() >= self.failures[name].retry_at
 
     def miss(self, name: str, event: Missed) -> None:
         """Record an event of the stream, unless a copy that has not begun will include it."""
@@ -169,7 +199,7 @@ class Members:
             self._position.tables[table.name].miss("events")
 
     def _can_copy(self, table: Table) -> bool:
-        """A copy that fails would stop the other tables."""
+        """Sinks would wait for a copy that fails, and a missing slot would stop the source."""
         found = (*self._publication.access_findings(table), *slot_findings(self._connection, 1))
         return not any(each.is_error for each in found)
 

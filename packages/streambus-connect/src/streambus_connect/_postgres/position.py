@@ -114,6 +114,9 @@ class Columns(Struct, array_like=True):
         reviewed: The highest column number while the settings have selected the table.
         unchecked: The new columns whose values have not been compared with unpublished ones.
         unpublished: By number, a checksum of the name under which a column was last unpublished.
+        files: The file numbers of the table or its partitions, if it has an unpublished column.
+        versions: In that case, by number, each column's type and the transaction that last altered
+            it; 0 while it has a default for older rows, because any rewrite alters such a column.
     """
 
     is_new: bool
@@ -121,6 +124,8 @@ class Columns(Struct, array_like=True):
     reviewed: int = 0
     unchecked: list[int] = field(default_factory=list)
     unpublished: dict[int, int] = field(default_factory=dict)
+    files: list[int] = field(default_factory=list)
+    versions: dict[int, tuple[int, int]] = field(default_factory=dict)
 
 
 class Lineage(Struct, omit_defaults=True):
@@ -170,7 +175,7 @@ class Position(Struct, kw_only=True):
         tables: The tables by name, including dropped ones.
         pending: The tables that await a snapshot.
         cursor: The progress of an unfinished table.
-        suspended: The cursor of a table whose copy waits for that of an outbox.
+        suspended: The cursor of a table whose copy waits for that of another.
         lineage: Where the excluded data is.
         checksummed: The tables whose topic's name has a checksum, because another table has it too.
         outbox: The setting at the last look at the catalog. A further match is a new table.

@@ -21,7 +21,12 @@ from contextlib import closing
 from typing import TYPE_CHECKING
 
 from streambus_connect._plugin import Context, Limits, Snapshot, SourceRecord
-from streambus_connect._postgres.catalog import is_partition, read_definition, read_types
+from streambus_connect._postgres.catalog import (
+    is_partition,
+    read_definition,
+    read_layouts,
+    read_types,
+)
 from streambus_connect._postgres.definitions import Definitions
 from streambus_connect._postgres.members import Members
 from streambus_connect._postgres.pgoutput import (
@@ -173,9 +178,12 @@ class Reader:
         self._reconcile_at = time.monotonic() + RECONCILE_S
 
     def _pending(self) -> list[Table]:
-        """The tables of the next round."""
+        """The tables of the next round. Outboxes precede all others, which need the stream."""
         tables = [self._publication.tables[each] for each in self.members.copying()]
-        return [each for each in tables if self._settings.is_outbox(each.name)] or tables
+        tables = [each for each in tables if self._settings.is_outbox(each.name)] or tables
+        begun = self._position.cursor and self._position.cursor.table
+        due = (each for each in tables if self.members.may_copy(each.name))
+        return sorted(due, key=lambda each: each.name != begun)
 
     def _advance(self) -> None:
         next(self._changes)
@@ -201,7 +209,8 @@ class Reader:
                 yield
             if self._pending():
                 yield from self._round()
-                if self._publication.exclusions.hide_anything:  # the copy may have found more
+                # The copy may have found excluded values, or DDL.
+                if self._publication.exclusions.hide_anything or self.members.failures:
                     self._formats.clear()
                     self._reconcile()
             else:
@@ -229,7 +238,7 @@ class Reader:
                     self._advance()
                     yield
                 self._previous_lsn = max(self._previous_lsn, snapshot.lsn)
-            yield from snapshot.copy(tables, self._batch, can_replace=self.members.can_replace)
+            yield from snapshot.copy(tables, self._batch, self.members)
 
     def _look_ahead(self, snapshot: Round, oids: set[int]) -> Iterator[None]:
         """Find the outboxes' events that the stream will deliver before a snapshot's LSN."""
@@ -348,6 +357,12 @@ class Reader:
         is_unseen = not table and self._settings.exclude_tables
         if (is_guarded or is_unseen) and is_partition(self._connection, relation.oid):
             self._reconcile()  # its new root gets its exclusions
+        elif (
+            table
+            and self._publication.exclusions.history.of(table.oid).versions
+            and read_layouts(self._connection, [table.oid]) != {table.oid: table.layout}
+        ):
+            self._reconcile()  # a column may have been rewritten from an unpublished one
 
     def _on_first_change(self, oid: int, described: Relation) -> None:
         """A change names only the root, but the server describes a partition before its first."""

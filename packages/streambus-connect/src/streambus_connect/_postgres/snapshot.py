@@ -16,6 +16,7 @@ from streambus_connect._postgres.catalog import (
     has_partition,
     read_definition,
     read_filter,
+    read_layouts,
     read_types,
 )
 from streambus_connect._postgres.connection import Connection, identifier, quote
@@ -35,6 +36,7 @@ from streambus_connect.errors import OutageError
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
+    from streambus_connect._postgres.members import Members
     from streambus_connect._postgres.publication import Publication
     from streambus_connect._postgres.settings import PostgresSettings
     from streambus_connect._postgres.tables import Table
@@ -114,34 +116,50 @@ class Round:
         # A sort would read the rest of the table in each round. The last two timeouts release the
         # locks and the slot of a frozen client.
         self._connection.execute(
-            "SET enable_sort = off; SET lock_timeout = '20s'; SET tcp_user_timeout = '5min';"
+            "SET enable_sort = off; SET lock_timeout = '1s'; SET tcp_user_timeout = '5min';"
             " SET idle_in_transaction_session_timeout = '10min'; SAVEPOINT unlocked"
         )
 
-    def copy(self, tables: list[Table], batch: Batch, *, can_replace: bool) -> Iterator[None]:
+    def copy(self, tables: list[Table], batch: Batch, members: Members) -> Iterator[None]:
         """Add rows to the batch. Yields often, and whenever it is full, with an exact position."""
         position, deadline = self._position, time.monotonic() + ROUND_S
-        self._can_replace = can_replace
+        self._can_replace = members.can_replace
         if batch.records:  # a snapshot's start must precede its table's records in the batch
             batch.is_full = True
             yield
         for table in tables:
             if self._is_outdated(table):
                 continue
-            estimate = self._lock(table)
-            copy = self._copy_outbox if self._settings.is_outbox(table.name) else self._copy_table
-            for can_resume in copy(table, batch):
-                rows = position.cursor.rows if position.cursor else 0
-                self._context.snapshot = Snapshot(table.name, rows, estimate, len(position.pending))
-                yield
-                if self._is_outdated(table) or (can_resume and time.monotonic() > deadline):
-                    return
-            position.pending.remove(table.name)
-            batch.ended.add(table.name)
-            position.cursor, position.suspended = position.suspended, None
+            try:
+                for can_resume in self._copy_one(table, batch):
+                    if can_resume:
+                        members.failures.pop(table.name, None)
+                    yield
+                    if self._is_outdated(table) or (can_resume and time.monotonic() > deadline):
+                        return
+            except OutageError as error:
+                if not self._connection.is_idle:  # the failure concerns more than this table
+                    raise
+                members.on_copy_failed(table, str(error))
+            else:
+                members.failures.pop(table.name, None)
+                position.pending.remove(table.name)
+                batch.ended.add(table.name)
+                position.cursor, position.suspended = position.suspended, None
             self._connection.execute("ROLLBACK TO unlocked")
+            if table.name in members.failures:
+                yield  # each locked table takes a second
             if time.monotonic() > deadline:
                 return
+
+    def _copy_one(self, table: Table, batch: Batch) -> Iterator[bool]:
+        """Yield whether a later round could continue the copy."""
+        position, estimate = self._position, self._lock(table)
+        copy = self._copy_outbox if self._settings.is_outbox(table.name) else self._copy_table
+        for can_resume in copy(table, batch):
+            rows = position.cursor.rows if position.cursor else 0
+            self._context.snapshot = Snapshot(table.name, rows, estimate, len(position.pending))
+            yield can_resume
 
     def _is_outdated(self, table: Table) -> bool:
         """Whether a table was removed, or has changed its shape, since this round began."""
@@ -154,6 +172,13 @@ class Round:
         is_same, estimate = self._connection.execute(_STORAGE.format(*names))
         if is_same != "t":
             raise OutageError(f"{table.name} was rewritten, so its copy needs a newer snapshot")
+        # The snapshot shows the former names of columns, but a query uses the present ones.
+        then, now = (
+            {(x.number, x.name) for x in read_layouts(each, [table.oid])[table.oid].fields}
+            for each in (self._connection, self._catalog)
+        )
+        if not then <= now:
+            raise OutageError(f"{table.name} was altered, so its copy needs a newer snapshot")
         return int(estimate) if estimate else None
 
     def _copy_table(self, table: Table, batch: Batch) -> Iterator[bool]:
@@ -219,6 +244,16 @@ class Round:
 
         return self._copy_rows(table, batch, types, key, ascii(key), add)
 
+    def _take_cursor(self, table: Table) -> Cursor | None:
+        """Make a table's cursor the current one. One other copy can continue later."""
+        position = self._position
+        cursors = {each.table: each for each in (position.suspended, position.cursor) if each}
+        position.cursor, others = cursors.pop(table.name, None), iter(cursors.values())
+        position.suspended = next(others, None)
+        for each in (x for x in others if x.rows and not x.key):
+            position.tables[each.table].miss("repeat")
+        return position.cursor
+
     def _copy_rows(
         self,
         table: Table,
@@ -231,15 +266,13 @@ class Round:
         """Continue at the cursor if it has the same ``facts``, which describe the key's order."""
         connection, position = self._connection, self._position
         indexes = [list(types).index(each) for each in key]
-        order, cursor = xxh64_hexdigest(facts.encode()), position.cursor
-        if not (key and cursor and (cursor.table, cursor.order) == (table.name, order)):
-            if cursor and cursor.table != table.name and self._settings.is_outbox(table.name):
-                position.suspended = position.suspended or cursor
+        order, cursor = xxh64_hexdigest(facts.encode()), self._take_cursor(table)
+        if not (key and cursor and cursor.order == order):
             replaces = self._can_replace and not position.tables[table.name].keeps_rows
             if self._can_replace:
                 batch.started.add(table.name)
                 batch.ended.discard(table.name)
-            if cursor and cursor.table == table.name and cursor.rows:
+            if cursor and cursor.rows:
                 self._context.warn(f"{table.name} is copied again: it has no key, or was altered")
                 if not (key or replaces):
                     position.tables[table.name].miss("repeat")
@@ -249,7 +282,7 @@ class Round:
         # A query also reads the partitions that were attached after its snapshot.
         excluded = self._exclusions.outside(table) if table.is_partitioned else []
         if has_partition(self._catalog, table.oid, excluded):
-            raise OutageError(f"{table.name} has a new partition with excluded data")
+            self._abandon(table)
         has_ended, first = False, cursor.rows
         while not has_ended:
             yield bool(key) and cursor.rows > first

@@ -1,9 +1,12 @@
-"""Notices when compaction may have removed a TOAST value before a sink has read it.
+"""Notices when compaction may have removed a TOAST value or a tombstone before a sink read it.
 
 An update that omits an unchanged value replaces the record that had the value. Compaction leaves a
 gap in the offsets, and the replacing record lies between that gap and the partition's present end.
 An aborted transaction looks the same. A commit marker does not: it takes one offset, between
 records that the source has read at different times.
+
+A gap can have held the last tombstone of a key only below the offset up to which the leader has let
+tombstones expire. Compaction keeps the last batch, so records follow each gap.
 """
 
 from __future__ import annotations
@@ -53,10 +56,19 @@ def has_gap(batch: RecordColumns, expected: int, read_time: bytes, *, has_commit
     return False
 
 
-class CompactionCheck:
-    """Reports a topic as stale before an incomplete change after a gap is written."""
+def first_gap(batch: RecordColumns, expected: int, start: int, size_min: int) -> int | None:
+    """The first offset from ``start`` on that lies in a gap of at least some size. Pure."""
+    if batch.offsets[-1] + 1 - expected - batch.record_count < size_min:
+        return None
+    pairs = pairwise([expected - 1, *batch.offsets])
+    return next((max(x + 1, start) for x, y in pairs if y - x > size_min and y > start), None)
 
-    def __init__(self, admin: Admin, coverage: Coverage) -> None:
+
+class CompactionCheck:
+    """Reports a topic as stale before the records after a harmful gap are written."""
+
+    def __init__(self, admin: Admin, coverage: Coverage, *, deletes: bool) -> None:
+        self._deletes = deletes
         self._admin, self._coverage, self._reader = admin, coverage, RowReader(admin)
         self._last: dict[TopicPartition, tuple[int, bytes]] = {}  # the next offset, and the time
 
@@ -67,6 +79,15 @@ class CompactionCheck:
         read_time = read_time if offset == expected else b""
         self._last[where] = batch.offsets[-1] + 1, _read_time(batch.values[-2:]) or read_time
         if entry.missed not in (None, "others"):
+            return
+        # The source writes a delete as an envelope and a tombstone; one offset is a commit marker.
+        size_min = 2 if has_commits and self._last[where][1].isdigit() else 1
+        gap = first_gap(batch, expected, entry.tombstones_from, size_min) if self._deletes else None
+        if (
+            gap is not None
+            and gap < self._admin.compaction_offsets([where], tombstones=True)[where]
+        ):
+            self._coverage.store({where: replace(entry, missed="tombstones")})
             return
         is_incomplete = has_gap(batch, expected, read_time, has_commits=has_commits)
         if is_incomplete and is_compacted(self._admin, batch.topic):

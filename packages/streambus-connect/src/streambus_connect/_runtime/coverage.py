@@ -26,7 +26,9 @@ if TYPE_CHECKING:
     from streambus_client import Producer, TopicPartition
     from streambus_connect._runtime.task import Task
 
-Missed = Literal["history", "compacted", "position", "snapshot", "truncate", "rows", "others"]
+Missed = Literal[
+    "history", "compacted", "tombstones", "position", "snapshot", "truncate", "rows", "others"
+]
 _SURPLUS = (
     "if the table has no other writer, set exclusive = true and run `{reset} --to earliest`;"
     " to keep the rows, run `{reset} --accept-gap`"
@@ -52,6 +54,13 @@ _MISSED = {
             " REPLICA IDENTITY FULL prevents"
         ),
         "{snapshot}; if this state remains, run `{reset} --accept-gap`",
+    ),
+    "tombstones": (
+        "tombstones of {topic} may have expired unread, so deleted rows may remain",
+        (
+            "if the table has no other writer, restart the sink with exclusive = true, and"
+            " {snapshot}; otherwise remove the deleted rows yourself and run `{reset} --accept-gap`"
+        ),
     ),
     "position": (
         "the destination has lost its position in {topic}, so it may lack earlier records",
@@ -82,6 +91,8 @@ class Entry(msgspec.Struct, frozen=True, kw_only=True):
         since: The start of the last snapshot that has replaced the earlier rows.
         is_moved: Whether a reset since then may have skipped records.
         compacted_until: A record before this offset may have replaced an unread record.
+        tombstones_from: The destination needs no earlier tombstone: compaction had removed its
+            row before the sink read that, or an operator has accepted its loss.
     """
 
     version: Literal[1] = 1
@@ -93,6 +104,7 @@ class Entry(msgspec.Struct, frozen=True, kw_only=True):
     since: int | None = None
     is_moved: bool = False
     compacted_until: int = 0
+    tombstones_from: int = 0
 
 
 def resume(
@@ -194,13 +206,25 @@ class Coverage:
         self.store(changed)
 
     def on_replaced(
-        self, starts: Mapping[TopicPartition, int], snapshot_ms: int, missed: Missed | None
+        self,
+        starts: Mapping[TopicPartition, int],
+        compacted: Mapping[TopicPartition, int],
+        snapshot_ms: int,
+        missed: Missed | None,
     ) -> None:
         """Note that the sink continues at a snapshot, which has all that it missed before."""
         self._task.context.absent_rows |= {each.topic: frozenset() for each in starts}
         entry = Entry(is_written=True, missed=missed, snapshot_ms=snapshot_ms)
         self.store(
-            {x: replace(entry, start=self.entries[x].start, since=starts[x]) for x in starts}
+            {
+                x: replace(
+                    entry,
+                    start=self.entries[x].start,
+                    since=starts[x],
+                    tombstones_from=compacted[x],
+                )
+                for x in starts
+            }
         )
 
     def on_snapshot_missed(
@@ -219,7 +243,12 @@ class Coverage:
         changes: dict[str, object] = {"is_written": False, "missed": None, "absent": frozenset()}
         if is_moved:
             changes |= {"since": None, "is_moved": True}
-        self.store({x: replace(self.entries.get(x, Entry()), **changes) for x in partitions})
+        entries = {}
+        for where, end in self._task.admin.compaction_offsets(partitions, tombstones=True).items():
+            entry = self.entries.get(where, Entry())
+            first = max(entry.tombstones_from, end)
+            entries[where] = replace(entry, tombstones_from=first, **changes)
+        self.store(entries)
 
     def _report(self) -> None:
         self._task.context.set_tables(dict.fromkeys(self._states()))

@@ -95,6 +95,7 @@ class Replacement:
         if not facts.row_count:  # only the skipped records need a look
             ranges = {x: range(y.start, marker.start(x)) for x, y in ranges.items()}
         is_moved = any(each.is_moved for each in entries.values())
+        compacted = self._task.admin.compaction_offsets(positions)
         with closing(History(facts)) as history:
             is_whole = all(y.start <= marker.start(x) <= y.stop for x, y in retained.items())
             if not (is_whole and (yield from self._scan(history, ranges, is_moved=is_moved))):
@@ -115,7 +116,7 @@ class Replacement:
             with failure_points("migrate"):
                 sink.migrate(marker.topic, stored, is_replaced=not missed)
         destination.write([], {where: Position(offset) for where, offset in starts.items()})
-        coverage.on_replaced(starts, marker.time_ms, missed)
+        coverage.on_replaced(starts, compacted, marker.time_ms, missed)
 
     def _decoded(self, batch: RecordColumns) -> Iterator[tuple[int, Any, Any]]:
         """The offset, key and value of each record that the sink could have written."""

@@ -11,6 +11,8 @@ import time
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
+from msgspec.structs import replace
+
 from streambus_client import TopicPartition
 from streambus_client.errors import PartitionLostError
 from streambus_connect._failure_points import failure_points
@@ -130,7 +132,7 @@ class Attempt:
     def _start_without_positions(
         self, partitions: list[TopicPartition]
     ) -> dict[TopicPartition, Position]:
-        task, entries = self._task, {}
+        task, entries, unread = self._task, {}, []
         starts = dict(initial_positions(task, self._options, partitions))
         committed = self._consumer.committed()
         available = available_offsets(task.admin, *{each.topic for each in partitions})
@@ -148,6 +150,8 @@ class Attempt:
                 and entry.is_written
                 and self._is_restored(where.topic),
             )
+            if start <= earliest:
+                unread.append(where)
             if start < offset:
                 starts[where] = Position(start)
             elif where not in starts and committed.get(where):
@@ -155,6 +159,9 @@ class Attempt:
                     f"the destination has no position for {where}, so the sink starts at its"
                     f" group's offset {offset}; `reset` can select earlier records"
                 )
+        if self._sink.record_order == "source":
+            for where, end in task.admin.compaction_offsets(unread).items():
+                entries[where] = replace(entries[where], tombstones_from=end)
         self._coverage.store(entries)
         return starts
 

@@ -16,6 +16,10 @@ LATEST = -1
 """ListOffsets timestamp: the offset that the next readable record will have."""
 MAX_TIMESTAMP = -3
 """ListOffsets timestamp: the record with the largest timestamp."""
+COMPACTED_TO = -101
+"""ListOffsets timestamp: below this offset, each key has at most one record."""
+TOMBSTONES_FROM = -102
+"""ListOffsets timestamp: from this offset on, no tombstone has expired."""
 
 ACKS_NONE = 0
 ACKS_LEADER = 1
@@ -234,7 +238,7 @@ class FetchResponse(NamedTuple):
 class OffsetQuery(NamedTuple):
     """A query for a partition's first offset at or after ``timestamp_ms``.
 
-    ``timestamp_ms`` may also be EARLIEST, LATEST or MAX_TIMESTAMP.
+    ``timestamp_ms`` may also be EARLIEST, LATEST, MAX_TIMESTAMP, COMPACTED_TO or TOMBSTONES_FROM.
     """
 
     topic: str
