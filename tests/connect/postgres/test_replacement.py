@@ -2,6 +2,7 @@
 
 from contextlib import closing
 
+import psycopg
 import pyarrow as pa
 import pytest
 from deltalake import write_deltalake
@@ -177,6 +178,18 @@ def test_migrations_need_no_remedy_but_truncated_rows_stay_until_one(copies):
     assert ids(copies, "copy", "kept") == [1, 2]
     copies.reset("shop", "--snapshot", "public.kept")
     copies.settle("kept")
+
+
+def test_sink_asks_for_a_new_key_only_after_the_snapshot_has_removed_duplicates(copies):
+    del copies.settings["lake"]
+    copies.both("create table u (id int); alter table u replica identity full")
+    copies.sql("insert into u values (1), (1)")
+    copies.settle("u")
+    with psycopg.connect(copies.settings["shop"]["url"]) as slow:
+        slow.execute("select pg_current_xact_id()")  # delays the snapshot
+        copies.sql("delete from u where ctid = '(0,1)'; alter table u add primary key (id)")
+        wait_for(copies, ["copy"], ("shop.public.u", "copying", "snapshot"))
+    copies.settle("u")
 
 
 def test_invalid_record_pauses_only_its_table_until_a_snapshot(copies):

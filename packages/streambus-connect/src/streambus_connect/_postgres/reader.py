@@ -425,7 +425,7 @@ class Reader:
         form = TableFormat(settings, context, database, topic, relation, definition, types, hidden)
         (self._unrepeatable.discard if form.key else self._unrepeatable.add)(relation.oid)
         if (table := self._publication.tables.get(name)) and table.layout.key != definition.key:
-            self._reconcile_at = -math.inf  # sinks may lack rows until the table is copied again
+            self._reconcile()  # sinks learn of the new copy together with the first new key
         return form
 
     def _has_unseen_name(self, name: str, relation: Relation, hidden: set[str]) -> bool:

@@ -43,6 +43,12 @@ def _unmigrated(error: MigrationError) -> TableState:
     return TableState(error.topic, "paused", error.reason, finding.problem, finding.remedy)
 
 
+def _waiting(marker: Marker) -> TableState:
+    problem = f"{marker.topic} waits for a snapshot that replaces its rows"
+    remedy = f"keep the source {marker.connector} running"
+    return TableState(marker.topic, "copying", "snapshot", problem, remedy, is_error=False)
+
+
 class TableAttempt(OrderedAttempt):
     """Follows snapshot markers, and pauses single topics."""
 
@@ -159,6 +165,10 @@ class TableAttempt(OrderedAttempt):
         refused, self._destination.refused = self._destination.refused, {}
         self._unwritten.update(refused)
         for topic, (reason, problem, remedy) in refused.items():
+            markers = self._reviewed.get(topic, []) if self._sink.may_skip else []
+            if len(markers) == 1 and markers[0].is_due and markers[0].phase != "copying":
+                self._pause(_waiting(markers[0]))  # a remedy could fail on the outdated rows
+                continue
             other = self._markers.remedy(topic)
             if other and reason != "table" and self._sink.is_copy and self._sink.may_skip:
                 remedy = f"{remedy}, or {other}"
@@ -201,9 +211,7 @@ class TableAttempt(OrderedAttempt):
             reason: Missed = "truncate" if keeps_rows else "snapshot"
             coverage.on_snapshot_missed(positions, marker.time_ms, reason)
         elif step in ("wait", "replace"):
-            problem = f"{topic} waits for a snapshot that replaces its rows"
-            remedy = f"keep the source {marker.connector} running"
-            self._pause(TableState(topic, "copying", "snapshot", problem, remedy, is_error=False))
+            self._pause(_waiting(marker))
         if step == "replace":
             replacement = Replacement(self._task, self._sink, marker, positions)
             self._replacements[topic] = replacement.steps(self._destination, coverage)
