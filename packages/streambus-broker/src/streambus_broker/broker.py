@@ -640,13 +640,10 @@ class Broker(BrokerAliases):
     def _fail_on_corruption(self, error: StorageError | QuarantinedError) -> None:
         """Fail this broker: its stored data is corrupt.
 
-        The broker must be rebuilt from its peers. A broker without peers keeps serving the readable
+        The broker must be rebuilt from other hosts. The only host keeps serving the readable
         records.
         """
-        # Truncated metadata may list no other broker while the Raft membership still does.
-        members = {self.config.node_id, *self.quorum.membership.voters, *self.node.state.brokers}
-        is_only_host = self.call_supervisor and len(set(map(self.node.state.owner, members))) == 1
-        if self.failed.is_set() or self.control.is_only_broker or is_only_host:
+        if self.failed.is_set() or self.quorum.is_only_host:
             return
         mark_corrupt(self.meta_tree, str(error))
         self._fail(self._directory.damage(error))

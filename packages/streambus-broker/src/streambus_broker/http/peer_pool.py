@@ -65,8 +65,7 @@ class PeerPool:
         if record is None or record.fenced:
             raise PeerError(f"broker {broker_id} is offline")
         return await connect(
-            record.host,
-            record.port,
+            *node.siblings.route(broker_id, (record.host, record.port)),
             cluster_id=node.state.cluster.cluster_id,
             expect=broker_id,
             timeout_s=_TIMEOUT_S,

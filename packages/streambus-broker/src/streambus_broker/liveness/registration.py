@@ -205,7 +205,7 @@ class Registration:
             own = {address, *(each[1:3] for each in node.listeners)}
             for each in response.members:
                 alive = each.broker_id == node_id and each.state in ACTIVE_STATES
-                if alive and (each.host, each.port) not in own:
+                if alive and (each.host, each.port) not in own and not self._quorum.is_local:
                     self._on_duplicate_id(
                         f"broker {node_id} is already here, at {each.host}:{each.port};"
                         " give each broker a node id and a data directory of its own"
@@ -320,7 +320,7 @@ class Registration:
             rack,
             c.LEVEL_MIN,
             c.LEVEL_MAX,
-            quorum.is_sole_voter,
+            quorum.is_local,
             *node.kafka_advertised,
         )
         command = await add_recovery_info(node, quorum, command)

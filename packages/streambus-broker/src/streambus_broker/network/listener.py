@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import socket
 
-from streambus_broker.config.addresses import join_address, split_address
+from streambus_broker.config.addresses import is_wildcard_address, join_address, split_address
 from streambus_broker.errors import AddressInUseError
 
 _BACKLOG = 2048
@@ -40,6 +40,24 @@ def bind(address: str, setting: str, others: tuple[str, ...] = ()) -> tuple[sock
         raise AddressInUseError(address, setting, exc.strerror or str(exc)) from exc
     listener.setblocking(False)
     return listener, join_address(host, listener.getsockname()[1])
+
+
+def local_address(bound: str) -> str:
+    """Return the ``host:port`` at which a process of this host reaches a bound address."""
+    host, port = split_address(bound)
+    if is_wildcard_address(host):
+        host = "::1" if ":" in host and _has_ipv6_loopback() else "127.0.0.1"
+    return join_address(host, port)
+
+
+def _has_ipv6_loopback() -> bool:
+    """A container without IPv6 lacks ``::1``, although it can bind ``[::]`` for IPv4 clients."""
+    try:
+        with socket.socket(socket.AF_INET6) as probe:
+            probe.bind(("::1", 0))
+    except OSError:
+        return False
+    return True
 
 
 def _has_only_ipv6(host: str) -> bool:

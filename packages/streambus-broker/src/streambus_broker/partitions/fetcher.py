@@ -186,8 +186,7 @@ class Fetcher:
         if broker is None or node.registration is None:
             return
         self._link = link = await connect(
-            broker.host,
-            broker.port,
+            *node.siblings.route(self.leader, (broker.host, broker.port)),
             cluster_id=node.state.cluster.cluster_id,
             expect=self.leader,
             timeout_s=_TIMEOUT_S,

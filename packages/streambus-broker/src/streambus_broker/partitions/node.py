@@ -56,6 +56,7 @@ from streambus_broker.partitions.replica import NO_BROKER, Replica
 from streambus_broker.partitions.replica_log import ReplicaLog, stored_partitions
 from streambus_broker.partitions.schema_check import SchemaCheck
 from streambus_broker.partitions.session_clock import SessionClock
+from streambus_broker.partitions.siblings import Siblings
 from streambus_broker.partitions.stamps import DirectoryStamps
 from streambus_broker.partitions.storage import StorageState
 from streambus_broker.partitions.throttle import ReplicaThrottles
@@ -144,6 +145,7 @@ class Node:
         stamps: Detects whether the data directory was replaced by an older copy.
         repaired: The logs that may have gaps after a repair.
         advertised: ``(host, port)`` advertised to other brokers.
+        siblings: The processes of this broker's host, which it dials locally.
         listeners: The advertised listeners, as in `BrokerRecord`.
         kafka_advertised: ``(host, port)`` advertised to Kafka clients; port 0 without a Kafka
             listener.
@@ -233,6 +235,8 @@ class Node:
         self.repaired = RepairedLogs(store.tree)
         self.advertised = ("127.0.0.1", 0)
         self.kafka_advertised = ("", 0)
+        is_supervised = environment.call_supervisor is not None
+        self.siblings = Siblings(config.node_id, state, is_supervised=is_supervised)
         self.listeners: tuple[AdvertisedListener, ...] = ()
         self.reassigned_ids: set[int] = set()
         self.may_have_strays = True

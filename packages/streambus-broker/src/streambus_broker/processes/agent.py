@@ -13,9 +13,9 @@ from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
 from streambus_broker._version import BUILD
-from streambus_broker.config.addresses import join_address
 from streambus_broker.config.broker import BrokerConfig
 from streambus_broker.http.probes import assess
+from streambus_broker.network.listener import local_address
 from streambus_broker.processes.channel import Channel, Exit
 from streambus_broker.processes.resizing import Resizer
 from streambus_broker.processes.settings import format_addresses
@@ -75,6 +75,7 @@ class Agent:
             "is_ready": lambda: broker.health().ready,
             "metrics": self._render_metrics,
             "serve_http": lambda number: broker.start_http(socket.socket(fileno=number)),
+            "set_addresses": broker.node.siblings.set_addresses,
             "sizes": self._sizes,
             "check_growth": self._resizer.check_growth,
             "is_removed": self._resizer.is_removed,
@@ -87,11 +88,12 @@ class Agent:
         if self.config.has_kafka_port and broker.kafka_address:
             bound["kafka_listen"] = broker.kafka_address
         credentials = broker.node.server.credentials
+        for_peers = self.config.inter_broker_listener.lower()
         shared = {
-            "join": join_address(*broker.node.advertised),
+            "join": local_address(broker.listener_addresses.get(for_peers, broker.address)),
             "security": credentials.folder if credentials else "",
         }
-        await self.channel.call("started", banner, bound, shared, broker.quorum.is_sole_voter)
+        await self.channel.call("started", banner, bound, shared, broker.quorum.is_local)
 
     async def _render_metrics(self, page: str, caller: list[str] | None) -> bytes:
         if self._metrics is None:  # the import would block the event loop

@@ -33,13 +33,13 @@ class Start(NamedTuple):
         banner: The lines that a single broker prints.
         bound: Its address settings as bound. A restart reuses them, in case a port was 0.
         shared: The settings with which other processes join its cluster.
-        is_sole_voter: Whether its cluster works without any other host.
+        has_local_quorum: Whether its cluster works without any other host.
     """
 
     banner: str
     bound: dict[str, str]
     shared: dict[str, str]
-    is_sole_voter: bool
+    has_local_quorum: bool
 
 
 class Child:

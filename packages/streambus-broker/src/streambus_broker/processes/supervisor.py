@@ -12,6 +12,7 @@ Rules:
 - A process that ends is started again, with a growing pause while it keeps failing.
 - The supervisor keeps the HTTP port open, and one process serves it until that process ends.
   Connections then wait in the backlog for the next one.
+- The supervisor tells every process where the others listen, so they connect locally.
 - All processes have the same release and settings. If a restart would change either, the whole
   service restarts.
 """
@@ -158,8 +159,19 @@ class Supervisor:
         self._existing.add(index)
         self._children[index] = Child(index, self._log_stream, self._logger, self._on_listening)
         self._spawn(self._keep_running(self._children[index]))
+        self._share_addresses()
+
+    def _share_addresses(self) -> None:
+        local = {
+            process_node_id(self._config.node_id, index): e.start.shared["join"] if e.start else ""
+            for index, e in self._children.items()
+            if not e.is_removed
+        }
+        for child in self._children.values():
+            self._spawn(child.call(_CALL_TIMEOUT_S, "set_addresses", local))
 
     def _on_listening(self) -> None:
+        self._share_addresses()
         self._assign_http()
         has_tls = {i: e.start.shared["security"] for i, e in self._children.items() if e.start}
         if has_tls.get(0) and not all(has_tls.values()):  # `security init` or a token, since then
@@ -187,7 +199,7 @@ class Supervisor:
         # A host that needs no other waits for its processes, so that the first topic is spread.
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(_ANNOUNCE_TIMEOUT_S):
-                while first.is_sole_voter and await self._is_starting():  # noqa: ASYNC110 - as above
+                while first.has_local_quorum and await self._is_starting():  # noqa: ASYNC110 - as above
                     await asyncio.sleep(_POLL_S)
         if not self._ending.is_set():
             announce(first.banner)
@@ -236,6 +248,7 @@ class Supervisor:
 
     def _on_removal(self, child: Child) -> None:
         child.is_removed = True
+        self._share_addresses()
         self._logger.info("supervise", "process was removed from the cluster", process=child.index)
         if all(each.is_removed for each in self._children.values()):
             raise ProcessError(

@@ -79,9 +79,12 @@ async def join_quorum(
 
 def _contact_addresses(node: Node, quorum: MetadataQuorum) -> list[tuple[str, int]]:
     """The seeds, and the addresses of the brokers in the local metadata."""
-    brokers = node.state.brokers.values()
-    known = [(each.host, each.port) for each in brokers if each.broker_id != node.config.node_id]
-    return [*seed_addresses(node.config, quorum.name), *known]
+    addresses = seed_addresses(node.config, quorum.name)
+    for each in node.state.brokers.values():
+        if each.broker_id != node.config.node_id:
+            with contextlib.suppress(PeerError):
+                addresses.append(node.siblings.route(each.broker_id, (each.host, each.port)))
+    return addresses
 
 
 def _is_member(node: Node, quorum: MetadataQuorum) -> bool:
@@ -128,7 +131,7 @@ async def _request_join(
         if member.host:
             quorum.transport.set_peer(member.broker_id, (member.host, member.port))
         if response.error == ErrorCode.NOT_CONTROLLER and member.broker_id == found.controller:
-            address = member.host, member.port
+            address = node.siblings.route(member.broker_id, (member.host, member.port))
     return address
 
 

@@ -211,6 +211,7 @@ class MetadataQuorum:
         self.state = state
         self.machine = MetadataMachine(state, logger)
         self._tree = tree
+        self._siblings = node.siblings
         self._is_secured = credentials is not None
         self._stored_cluster_id = stored_cluster_id(tree)
         self.transport = RaftTransport(
@@ -219,6 +220,7 @@ class MetadataQuorum:
             lambda: self.cluster_id,
             gone,
             may_lead=self._has_bootstrap_of,
+            route=node.siblings.route,
             handshake=self._do_handshake,
             complain=lambda peer, problem: logger.info("connect", problem, broker=peer),
             credentials=credentials,
@@ -318,6 +320,18 @@ class MetadataQuorum:
     def is_sole_voter(self) -> bool:
         """Whether this broker is the only voter: nobody else can elect or be elected."""
         return not self._is_adding_voter and self.membership.voters == (self.node_id,)
+
+    @property
+    def is_local(self) -> bool:
+        """Whether all voters are on this host, so that the quorum needs no other host."""
+        voters = () if self._is_adding_voter else self.membership.voters
+        return bool(voters) and all(each in self._siblings for each in voters)
+
+    @property
+    def is_only_host(self) -> bool:
+        """Whether the cluster consists of this broker and its siblings."""
+        # Truncated metadata may list no other broker while the Raft membership still does.
+        return self.is_local and all(each in self._siblings for each in self.state.brokers)
 
     @property
     def membership(self) -> Membership:

@@ -76,6 +76,7 @@ class RaftTransport:
         gone: Called with a node whose connection broke and whose address refuses new ones.
         may_lead: Returns whether the local log belongs to the cluster with a given id. Used while
             this node does not know its own cluster id.
+        route: Returns where to dial a node that has a given address; may raise `PeerError`.
         handshake: Checks a new connection before it is used; raises `PeerError` to reject it.
         complain: Called once for each reason why a node cannot be reached.
         credentials: This broker's certificates; None connects without TLS.
@@ -104,6 +105,7 @@ class RaftTransport:
         gone: Callable[[int], None],
         *,
         may_lead: Callable[[str], bool],
+        route: Callable[[int, tuple[str, int]], tuple[str, int]],
         handshake: Callable[[PeerConnection], Awaitable[None]],
         complain: Callable[[int, str], None],
         credentials: Credentials | None,
@@ -122,6 +124,7 @@ class RaftTransport:
         self._cluster_id = cluster_id
         self._on_peer_down = gone
         self._may_lead = may_lead
+        self._route = route
         self._do_handshake = handshake
         self._log_failure = complain
         self._credentials = credentials
@@ -335,8 +338,8 @@ class RaftTransport:
         backoff_s = _BACKOFF_S_MIN
         was_disconnected = False
         while True:
-            host, port = self._addresses[node_id]
             try:
+                host, port = self._route(node_id, self._addresses[node_id])
                 connection = await self._connect(host, port, node_id)
             except PeerError as error:
                 if self.problems.get(node_id) != str(error):
