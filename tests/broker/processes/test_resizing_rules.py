@@ -17,6 +17,7 @@ from streambus_broker.processes.resizing import Resizer
 from streambus_broker.processes.supervisor import Supervisor
 from streambus_broker.testing import SimulatedCluster
 from streambus_client import AsyncAdmin
+from streambus_storage import LSMTree
 
 SECOND = 1000101
 
@@ -28,9 +29,9 @@ class Host:
         self.admin, self.node, self.quorum = admin, broker.node, broker.quorum
         self.resizer = Resizer(broker.node, broker.quorum)
 
-    async def register(self, host_id="a", node_id=SECOND):
+    async def register(self, host_id="a", node_id=SECOND, **losses):
         facts = b"i", b"%d" % node_id, f"host-{host_id}", 9092, None, c.LEVEL_MIN, c.LEVEL_MAX
-        await self.quorum.propose(c.RegisterBroker(node_id, *facts, host_id=host_id))
+        await self.quorum.propose(c.RegisterBroker(node_id, *facts, host_id=host_id, **losses))
 
     async def create_topic(self):
         await self.quorum.propose(c.CreateTopic("t", b"t" * 16, 6, 1, {}, 100))
@@ -163,5 +164,36 @@ def test_empty_process_starts_only_if_another_host_is_in_sync(simulate, in_sync,
         await host.quorum.propose(topic)
         await host.quorum.propose(c.Reassign((("t", 0, (SECOND, 2)),)))
         assert await host.growth() is growth
+
+    simulate(scenario)
+
+
+def test_only_a_surplus_process_that_never_joined_is_discarded_unasked(tmp_path):
+    create(tmp_path, "meta/CURRENT")
+    for index, used in enumerate((None, None, "meta", "data", None, None), 1):
+        for name in ("meta", "data"):
+            (folder := tmp_path / f"processes/{index}/{name}").mkdir(parents=True)
+            with LSMTree.open(str(folder)) as tree:
+                if name == used:
+                    tree.put(b"key", b"")
+    create(tmp_path, "processes/5/data/7.sst.damaged")
+    (tmp_path / "processes/6/data/CURRENT").write_text("damaged")
+    supervisor = Supervisor(BrokerConfig(data_dir=str(tmp_path)), 2, io.StringIO(), lambda: False)
+    asyncio.run(supervisor._discard_unjoined())
+    assert list(Layout(tmp_path).directories()) == [0, 1, 3, 4, 5, 6]
+
+
+def test_repaired_process_stays_in_sync_only_where_no_sibling_is(simulate):
+    async def scenario(host):
+        await host.register()
+        for name, replicas in {"own": (SECOND,), "shared": (SECOND, 1)}.items():
+            facts = name, name.encode().ljust(16), 1, len(replicas), {}, 100
+            await host.quorum.propose(c.CreateTopic(*facts, assignments=(replicas,)))
+        state = host.node.state
+        ends = tuple((state.partition(each, 0).partition_id, 5) for each in ("own", "shared"))
+        await host.register(is_older_copy=True, repaired_ends=ends)
+        assert state.partition("own", 0).leader == SECOND
+        assert state.partition("shared", 0).in_sync == (1,)
+        assert list(state.truncations) == [ends[0][0]]
 
     simulate(scenario)

@@ -38,7 +38,7 @@ def test_a_sibling_that_has_not_started_is_not_dialled_at_its_registered_address
     siblings = siblings_of(1000101)
     if addresses:
         siblings.set_addresses(addresses)
-    with pytest.raises(PeerError, match="has not started"):
+    with pytest.raises(PeerError, match="waiting for the local address"):
         siblings.route(peer, REGISTERED)
 
 

@@ -104,6 +104,7 @@ class Environment:
         disk_space: Returns the free and the total bytes of ``file_system``, or None if unknown.
         unmocked_ms: Returns the real time while a test mocks ``clock_ms``, and otherwise None.
         restart: Shuts the process down cleanly and starts it again; None if the broker is embedded.
+        restart_obstacle: Returns why the process would not start again, or None; it blocks.
         call_supervisor: Calls the supervisor of the host's processes; None without one.
         new_cluster_id: The id for a cluster that this broker bootstraps; random if empty.
     """
@@ -119,6 +120,7 @@ class Environment:
     restart: Callable[[], None] | None = None
     call_supervisor: Callable[..., Awaitable[Any]] | None = None
     new_cluster_id: str = ""
+    restart_obstacle: Callable[[], str | None] = lambda: None
 
     def measure_disk(self, path: str) -> tuple[int, int] | None:
         """The free and the total bytes of a path's disk; None if they are unknown."""

@@ -18,9 +18,15 @@ from streambus_broker._version import BUILD
 from streambus_broker.commands.allocator import share_one_arena
 from streambus_broker.commands.collector import CHECK_S, FullCollections, tune_collector
 from streambus_broker.commands.flags import FlagParser
-from streambus_broker.commands.supervision import announce, notify, reexec, stop_on_signals
+from streambus_broker.commands.supervision import (
+    announce,
+    notify,
+    reexec,
+    restart_obstacle,
+    stop_on_signals,
+)
 from streambus_broker.config.broker import BrokerConfig
-from streambus_broker.config.loader import load_config
+from streambus_broker.config.loader import LoadedConfig, load_config
 from streambus_broker.config.processes import ASSIGNMENT_VARIABLE
 from streambus_broker.config.table import format_setting, settings_of
 from streambus_broker.environment import wall_clock_ms
@@ -52,18 +58,20 @@ def run_arguments(arguments: Sequence[str]) -> int:
     """
     gc.disable()  # imports create no garbage; enabled again once the broker is ready
     if assignment := os.environ.pop(ASSIGNMENT_VARIABLE, ""):
-        return _run_supervised(assignment)
+        return _run_supervised(assignment, arguments)
     given = vars(_parser().parse_args(arguments))
     try:
         require_supported_system()
     except BrokerError as exc:
         sys.stderr.write(f"streambus: {exc}\n")
         return EXIT_FAILED
-    path = given.pop("config")
+    path, only_checks = given.pop("config"), given.pop("check_config")
     try:
         loaded = load_config(path, os.environ, given)
     except ConfigError as exc:
         return _report_config_error(exc)
+    if only_checks:
+        return _check(loaded)
     raise_descriptor_limit()
     share_one_arena()
     try:
@@ -75,13 +83,11 @@ def run_arguments(arguments: Sequence[str]) -> int:
         log.warning("configure", warning)
     try:
         if loaded.config.processes == "1" and not has_processes(loaded.config.data_dir):
-            should_restart = run(loaded.config, stream)
+            should_restart = run(loaded.config, stream, arguments=arguments)
         else:
             from streambus_broker.commands.serve_processes import supervise
 
-            should_restart = supervise(
-                loaded.config, stream, lambda: load_config(path, os.environ, given).config
-            )
+            should_restart = supervise(loaded.config, stream, lambda: _reload(arguments))
         if should_restart:
             reexec()
     except ConfigError as exc:
@@ -92,24 +98,48 @@ def run_arguments(arguments: Sequence[str]) -> int:
     return EXIT_OK
 
 
-def _run_supervised(assignment: str) -> int:
+def _reload(arguments: Sequence[str]) -> BrokerConfig:
+    """Read the settings with which the command would start now."""
+    given = vars(_parser().parse_args(arguments))
+    del given["check_config"]
+    return load_config(given.pop("config"), os.environ, given).config
+
+
+def _check(loaded: LoadedConfig) -> int:
+    """Run ``--check-config``; return the exit code."""
+    from streambus_broker.commands.settings_check import check_settings
+
+    sys.stderr.writelines(f"warning: {each}\n" for each in loaded.warnings)
+    try:
+        check_settings(loaded.config)
+    except ConfigError as exc:
+        return _report_config_error(exc)
+    except BrokerError as exc:
+        _report_error(str(exc), "configure", "config", None)
+        return EXIT_FAILED
+    sys.stdout.write("the settings are valid\n")
+    return EXIT_OK
+
+
+def _run_supervised(assignment: str, arguments: Sequence[str]) -> int:
     """Run one of a supervisor's processes; return the exit code."""
     from streambus_broker.liveness.registration import RemovedBrokerError
     from streambus_broker.processes.agent import Agent
     from streambus_broker.processes.channel import Exit
+    from streambus_broker.quorum.bootstrap import JoinError
 
     share_one_arena()
     try:
         agent = Agent(assignment)
         _capture_library_logs(agent.config, sys.stderr)
-        return Exit.RESTART if run(agent.config, sys.stderr, agent) else EXIT_OK
+        return Exit.RESTART if run(agent.config, sys.stderr, agent, arguments) else EXIT_OK
     except ConfigError as exc:
         return _report_config_error(exc)
     except BrokerError as exc:
         if isinstance(exc.__cause__, RemovedBrokerError):
             return Exit.REMOVED
         _report_error(str(exc), "run", "internal", None)
-        return EXIT_FAILED
+        return Exit.OTHER_CLUSTER if isinstance(exc.__cause__, JoinError) else EXIT_FAILED
 
 
 def _capture_library_logs(config: BrokerConfig, stream: TextIO) -> Logger:
@@ -136,13 +166,19 @@ def _report_error(text: str, operation: str, category: str, log_stream: TextIO |
             log.error(operation, text, category=category)
 
 
-def run(config: BrokerConfig, log_stream: TextIO, agent: Agent | None = None) -> bool:
+def run(
+    config: BrokerConfig,
+    log_stream: TextIO,
+    agent: Agent | None = None,
+    arguments: Sequence[str] = (),
+) -> bool:
     """Run a broker with a valid configuration until a signal ends it.
 
     Args:
         config: The broker's configuration.
         log_stream: Where log lines go.
         agent: The connection to the supervisor, if this is one of several processes.
+        arguments: The command's arguments, whose settings are checked before a restart.
 
     Returns:
         Whether a restart was requested (`streambus cluster restart`).
@@ -150,10 +186,12 @@ def run(config: BrokerConfig, log_stream: TextIO, agent: Agent | None = None) ->
     from streambus_broker.environment import new_event_loop
 
     with asyncio.Runner(loop_factory=new_event_loop) as runner:
-        return runner.run(_serve(config, log_stream, agent))
+        return runner.run(_serve(config, log_stream, agent, arguments))
 
 
-async def _serve(config: BrokerConfig, log_stream: TextIO, agent: Agent | None) -> bool:
+async def _serve(
+    config: BrokerConfig, log_stream: TextIO, agent: Agent | None, arguments: Sequence[str]
+) -> bool:
     from streambus_broker.broker import Broker
     from streambus_broker.environment import Environment, steady_clock_s
 
@@ -161,7 +199,12 @@ async def _serve(config: BrokerConfig, log_stream: TextIO, agent: Agent | None) 
     stop, restart = asyncio.Event(), asyncio.Event()
     stop_on_signals(loop, stop)
     call = None if agent is None else agent.connect(stop.set)
-    environment = Environment(steady_s=steady_clock_s, restart=restart.set, call_supervisor=call)
+    environment = Environment(
+        steady_s=steady_clock_s,
+        restart=restart.set,
+        restart_obstacle=lambda: restart_obstacle(lambda: _reload(arguments)),
+        call_supervisor=call,
+    )
     async with Broker(config, doors=environment, log_stream=log_stream) as broker:
         # The first line on stdout tells scripts where the broker listens, as soon as it does.
         text = f"listening on {broker.address}\n"
@@ -217,6 +260,9 @@ def _parser() -> FlagParser:
         "then from flags; later sources take precedence. JSON log lines go to stderr.",
     )
     parser.options.add_argument("--config", metavar="FILE", help="TOML file with settings")
+    parser.options.add_argument(
+        "--check-config", action="store_true", help="check the settings and exit; changes nothing"
+    )
     parser.options.add_argument("--version", action="version", version=f"streambus-broker {BUILD}")
     settings = dict(settings_of(BrokerConfig))
     for former, key in RENAMED_SETTINGS.items():

@@ -1,4 +1,4 @@
-"""``streambus serve`` with several processes; a single broker never imports this module."""
+"""``streambus serve`` with several processes; a single broker starts without this module."""
 
 from __future__ import annotations
 
@@ -26,14 +26,14 @@ def supervise(config: BrokerConfig, log_stream: TextIO, reload: Callable[[], Bro
     Raises:
         BrokerError: The service cannot start or continue; see `Supervisor`.
     """
-    count = _requested_count(config)
+    count = requested_count(config)
 
     def is_reconfigured() -> bool:
         try:
             now = reload()
         except ConfigError:
-            return True  # the restarted command reports it, as a single broker would
-        return now != config or _requested_count(now) != count
+            return False  # changed since the restart was accepted; the former settings still work
+        return now != config or requested_count(now) != count
 
     try:
         supervisor = Supervisor(config, count, log_stream, is_reconfigured)
@@ -50,7 +50,8 @@ def supervise(config: BrokerConfig, log_stream: TextIO, reload: Callable[[], Bro
     return asyncio.run(run())
 
 
-def _requested_count(config: BrokerConfig) -> int | None:
+def requested_count(config: BrokerConfig) -> int | None:
+    """The number of processes that the settings ask for; None keeps the data directory's."""
     if isinstance(config.processes, DefaultString):
         return None
     return automatic_count(core_count()) if config.processes == AUTO else int(config.processes)

@@ -7,11 +7,20 @@ import logging
 import os
 import signal
 import socket
+import subprocess
 import sys
 from typing import TYPE_CHECKING
 
+from streambus_broker.errors import BrokerError
+
 if TYPE_CHECKING:
     import asyncio
+    from collections.abc import Callable
+
+    from streambus_broker.config.broker import BrokerConfig
+
+_CHECK_TIMEOUT_S = 3.0
+"""Shorter than the time for which the controller awaits the response to a restart request."""
 
 
 def notify(state: str) -> None:
@@ -40,6 +49,32 @@ def announce(banner: str) -> None:
     with contextlib.suppress(OSError):  # a full or closed stream must not stop the broker
         os.write(sys.stdout.fileno(), banner.encode())
     notify("READY=1")
+
+
+def restart_obstacle(reload: Callable[[], BrokerConfig]) -> str | None:
+    """Return why this process's command would not start again, or None. Blocks."""
+    try:
+        config = reload()
+        from streambus_broker.commands.settings_check import check_settings  # slow to import
+
+        check_settings(config)
+    except BrokerError as error:
+        return None if _is_accepted_by_installed_release() else str(error)
+    except Exception as error:  # noqa: BLE001 - the import may have met another release's files
+        logging.getLogger(__name__).warning("the settings were not fully checked: %r", error)
+    return None
+
+
+def _is_accepted_by_installed_release() -> bool:
+    """During an upgrade, the file may already have settings that only the new release knows."""
+    command = [sys.executable, *sys.orig_argv[1:], "--check-config"]
+    try:
+        subprocess.run(  # noqa: S603 - our own command
+            command, input=b"", capture_output=True, timeout=_CHECK_TIMEOUT_S, check=True
+        )
+    except (OSError, subprocess.SubprocessError):
+        return False
+    return True
 
 
 def reexec() -> None:

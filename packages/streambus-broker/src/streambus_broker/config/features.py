@@ -63,6 +63,7 @@ class Feature(Enum):
     PARTIAL_FAILURES = 7, "leaders and in-sync sets avoid slow disks and broken routes"
     TIERED_STORAGE = 7, "tiered storage"
 
+    HOST_REPAIRS = 8, "a repaired process keeps its only replicas while it copies others again"
     TIER_DEFAULTS = 8, "default local retention for new topics"
     TIERED_MIRRORS = 8, "Kafka's settings tier a link's copy, and are not copied from its source"
     QUEUE_KEYS = 8, "an ordered queue stores its key hashes, so it loads without remote records"

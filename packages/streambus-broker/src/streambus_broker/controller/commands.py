@@ -110,8 +110,8 @@ class RegisterBroker:
     Attributes:
         level_min: The oldest level of metadata that its release supports.
         level_max: The newest supported level. The range must overlap every other broker's.
-        alone: Whether the broker is the only metadata voter. If so, the check for another broker
-            with the same node id is skipped.
+        alone: Whether the broker's host has all metadata voters. If so, the check for another
+            broker with the same node id is skipped.
         kafka_host: The host advertised to Kafka clients.
         kafka_port: The port for Kafka clients; 0 without a Kafka listener.
         is_older_copy: Whether the data directory is known to have lost records, because it is older
@@ -124,7 +124,8 @@ class RegisterBroker:
         unknown_id_max: The highest partition id in the broker's data directory if the metadata has
             no record of allocating that id, which indicates lost metadata; otherwise 0.
         repaired_ends: (partition id, end offset) of each log that was repaired. Sent only in a
-            cluster with one host.
+            cluster with one host. With ``is_older_copy``, the broker stays in the ISR of those
+            that have no other in-sync replica.
         listeners: The advertised listeners: see `BrokerRecord`.
         host_id: The machine that the broker shares with others, if any.
     """

@@ -65,12 +65,13 @@ def register(state: ClusterState, index: int, command: c.RegisterBroker) -> Meta
     electable, short_logs = state.electable(broker), set(command.short_logs)
     succession = _succession(state, broker)
     is_proven = known is None or known.incarnation in (command.incarnation, command.stopped_cleanly)
+    ends = _kept_ends(state, command)
 
     def change(placed: PartitionRef) -> PartitionRecord:
         record = placed.record
         if broker.broker_id not in record.replicas:
             return record
-        if lost_records:
+        if lost_disk or (lost_records and record.partition_id not in ends):
             record = election.with_in_sync(record, set(record.in_sync) - {broker.broker_id})
         if state.cluster.level < Feature.LOG_COMPARISON.level:
             is_short = record.partition_id in short_logs
@@ -105,7 +106,6 @@ def register(state: ClusterState, index: int, command: c.RegisterBroker) -> Meta
                 f" ids up to {last}, which were never allocated; they stay on disk, unreadable"
             ),
         )
-    ends = dict(command.repaired_ends)
     lost = with_truncations(state.truncations, state.topics.values(), ends) if ends else None
     return MetadataDelta(
         topics,
@@ -116,6 +116,19 @@ def register(state: ClusterState, index: int, command: c.RegisterBroker) -> Meta
         result=index,
         warnings=warnings,
     )
+
+
+def _kept_ends(state: ClusterState, command: c.RegisterBroker) -> dict[int, int]:
+    """The end offsets of the repaired logs that stay in sync, because no other replica is."""
+    ends = dict(command.repaired_ends)
+    if not (ends and command.is_older_copy):
+        return ends
+    return {
+        each.partition_id: ends[each.partition_id]
+        for topic in state.topics.values()
+        for each in topic.partitions
+        if each.partition_id in ends and each.in_sync == (command.broker_id,)
+    }
 
 
 def record_generation(state: ClusterState, command: c.NoteStamp) -> MetadataDelta:

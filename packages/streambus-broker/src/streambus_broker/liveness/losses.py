@@ -58,17 +58,20 @@ async def add_recovery_info(
     if node.is_caught_up:
         return command  # the same process registers again
     node.repaired.expand(node.replicas)
-    keeps_logs = is_only_member or _is_repair_on_only_host(node)
+    repaired = _repaired_in_sync(node)
+    is_local_repair = bool(repaired) and _is_only_host(node)
+    has_copies = any(len(each.record.in_sync) > 1 for each in repaired)
+    keeps_logs = is_only_member or (is_local_repair and not has_copies)
     if not keeps_logs and level >= Feature.LOSS_REPORTS.level and _has_lost_records(node):
         command = replace(command, is_older_copy=True)
     elif level == Feature.LOSS_REPORTS.level:
         command = replace(command, short_logs=await _compare_own_logs(node, quorum))
     if level < Feature.LOG_COMPARISON.level:
         return command
-    if keeps_logs:
+    if keeps_logs or (is_local_repair and level >= Feature.HOST_REPAIRS.level):
         ends = tuple(
             (log.partition_id, max(log.next_offset, log.remote.end_offset if log.remote else 0))
-            for log in (each.stored.log for each in _repaired_in_sync(node))
+            for log in (each.stored.log for each in repaired)
         )
         command = replace(command, repaired_ends=ends)
     elif node.config.node_id in node.state.brokers and _has_crashed(node):
@@ -159,11 +162,8 @@ def _repaired_in_sync(node: Node) -> list[Replica]:
     return [each for each in repaired if node.config.node_id in each.record.in_sync]
 
 
-def _is_repair_on_only_host(node: Node) -> bool:
-    """Whether a process of the cluster's only host was repaired, and no sibling has its logs."""
+def _is_only_host(node: Node) -> bool:
+    """Whether all registered brokers are processes of one host."""
     state = node.state
-    return (
-        state.cluster.level >= Feature.FAILURE_DOMAINS.level
-        and len(set(map(state.owner, state.brokers))) == 1
-        and {len(each.record.in_sync) for each in _repaired_in_sync(node)} == {1}
-    )
+    has_hosts = state.cluster.level >= Feature.FAILURE_DOMAINS.level
+    return has_hosts and len(set(map(state.owner, state.brokers))) == 1

@@ -52,6 +52,16 @@ class Port(Protocol):
         """Stop accepting connections."""
 
 
+def check_sasl(config: BrokerConfig, *, has_certificates: bool) -> None:
+    """Raise `ConfigError` if SASL is requested on a broker without authentication."""
+    for key in ("kafka_sasl_plaintext", "sasl_plaintext_listeners"):
+        if not has_certificates and (value := getattr(config, key)):
+            # The port would be open to everybody.
+            problem = "needs authentication, which is disabled without certificates"
+            remedy = "run `streambus security init`"
+            raise ConfigError([SettingError(key, value, problem, remedy)])
+
+
 class DataServer:
     """The broker's listeners and client connections.
 
@@ -166,12 +176,7 @@ class DataServer:
             AddressInUseError: An address cannot be bound.
             ConfigError: SASL is requested on a broker without authentication.
         """
-        for key in ("kafka_sasl_plaintext", "sasl_plaintext_listeners"):
-            if self.credentials is None and (value := getattr(self._config, key)):
-                # The port would be open to everybody.
-                problem = "needs authentication, which is disabled without certificates"
-                remedy = "run `streambus security init`"
-                raise ConfigError([SettingError(key, value, problem, remedy)])
+        check_sasl(self._config, has_certificates=self.credentials is not None)
         return {
             name: await self.open_port(address, name, lambda: Connection(self))
             for name, address in self._config.listen_addresses().items()

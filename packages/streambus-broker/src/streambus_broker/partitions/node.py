@@ -201,7 +201,7 @@ class Node:
         self.server = server
         self.clock_ms = environment.clock_ms
         self.steady_s = environment.steady_s or self.loop.time
-        self.restart = environment.restart
+        self.restart, self.restart_obstacle = environment.restart, environment.restart_obstacle
         self.random = environment.random
         self.new_cluster_id = environment.new_cluster_id
         self.topics_logger = logger("topics")

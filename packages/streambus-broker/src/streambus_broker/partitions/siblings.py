@@ -55,5 +55,5 @@ class Siblings:
         if self._owner_id is None or node_id not in self:
             return registered
         if not (address := (self._addresses or {}).get(node_id)):
-            raise PeerError(f"process {split_node_id(node_id)[1]} of this host has not started")
+            raise PeerError(f"waiting for the local address of process {split_node_id(node_id)[1]}")
         return split_address(address)

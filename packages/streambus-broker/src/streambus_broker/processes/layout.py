@@ -18,7 +18,7 @@ from typing import NamedTuple
 from streambus_broker.config.processes import FOLDER, PROCESSES_MAX
 from streambus_broker.errors import StoredStateError
 from streambus_client.inputs.paths import fsync
-from streambus_storage import RealFileSystem
+from streambus_storage import LSMTree, RealFileSystem, StorageError
 
 START_EMPTY = "START_EMPTY"
 """The file with which an operator lets a process start without its former records."""
@@ -53,6 +53,10 @@ class Layout:
     def has_data(self, index: int) -> bool:
         """Whether a process has stored anything. A folder without data may be an unmounted disk."""
         return os.path.exists((self._folder / str(index) if index else self._root) / "meta/CURRENT")
+
+    def is_unjoined(self, index: int) -> bool:
+        """Whether a process has created its trees, but has not even stored its identity."""
+        return all(_is_empty_tree(self._folder / str(index) / name) for name in ("meta", "data"))
 
     def take_start_empty(self, index: int) -> bool:
         """Whether a process's folder has `START_EMPTY`; deletes it, so that it counts only once."""
@@ -113,7 +117,7 @@ class Layout:
             _remove_if_empty(self._folder)
 
     def discard(self, index: int) -> None:
-        """Take away the folder of a process that its cluster has removed."""
+        """Take away the folder of a process that is not a member of its cluster."""
         _make_folder(self._removed)
         _rename(self._folder / str(index), self._removed / f"{index}-{time.time_ns()}")
         self.purge()
@@ -126,6 +130,14 @@ class Layout:
             (folder / "RESERVE").unlink(missing_ok=True)
             _remove_if_empty(folder)
         _remove_if_empty(self._removed)
+
+
+def _is_empty_tree(path: Path) -> bool:
+    try:
+        with LSMTree.open(str(path), read_only=True) as tree:
+            return tree.first() is None and not any(path.glob("*.damaged"))
+    except (StorageError, OSError):
+        return False
 
 
 def _make_folder(folder: Path) -> None:

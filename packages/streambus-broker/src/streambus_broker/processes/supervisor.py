@@ -6,7 +6,8 @@ Rules:
   stops last, because it may be the only voter. If only the others have data, they start with it,
   so that it can join them.
 - Every process that has data runs, until the cluster has removed it. Its folder is deleted only
-  if both the process itself and process 0 report the removal.
+  if both the process itself and process 0 report the removal, or if the process is surplus and
+  has never joined.
 - A process whose folder is missing or empty starts only if process 0 confirms that no records
   depend on it, or if the operator gives them up.
 - A process that ends is started again, with a growing pause while it keeps failing.
@@ -189,6 +190,7 @@ class Supervisor:
     async def _start_others(self, announce: Callable[[str], None]) -> None:
         while (first := self._children[0].start) is None:  # noqa: ASYNC110 - only at the start
             await asyncio.sleep(_POLL_S)
+        await self._discard_unjoined()
         for index in sorted((self._existing | self._unstarted) - self._children.keys()):
             for key in BOUND:
                 for address in addresses(self._config, key, index).values():
@@ -234,7 +236,7 @@ class Supervisor:
             if code == Exit.OUTDATED or (code == Exit.RESTART and self._is_reconfigured()):
                 self._logger.info("supervise", "restarting with a new release or new settings")
                 self._ending.set()
-            elif child is first and first.start is None:
+            elif child is first and (first.start is None or code == Exit.OTHER_CLUSTER):
                 raise ProcessError(_describe_exit(child, code), 2 if code == 2 else 1)
             elif code == Exit.REMOVED:
                 self._on_removal(child)
@@ -305,6 +307,14 @@ class Supervisor:
         await asyncio.to_thread(self._layout.purge)
         await self._store(is_reached=True)
         return ""
+
+    async def _discard_unjoined(self) -> None:
+        """Drop the surplus processes that never joined, because they may be unable to start."""
+        for index in sorted(self._existing - self._children.keys()):
+            if index >= self._count and await asyncio.to_thread(self._layout.is_unjoined, index):
+                with contextlib.suppress(OSError):  # it then joins, and is removed as usual
+                    await asyncio.to_thread(self._layout.discard, index)
+                    self._existing.remove(index)
 
     async def _discard_removed(self) -> None:
         for index in [i for i, each in self._children.items() if i and each.is_removed]:

@@ -133,9 +133,9 @@ class MetadataApi:
         return self._respond(call, request)
 
     def _is_starting_alone(self) -> bool:
-        """Whether this broker is about to register, and needs no other broker for that."""
+        """Whether this broker is about to register, and needs no other host for that."""
         node, quorum = self._node, self._quorum
-        if node.is_caught_up or not quorum.is_sole_voter:
+        if node.is_caught_up or not quorum.is_local:
             return False
         return not (node.closing or node.storage.is_final) and quorum.full is None
 

@@ -64,7 +64,7 @@ if TYPE_CHECKING:
     from streambus_broker.quorum.metadata import MetadataQuorum
 
 
-_RESTART_S = 5.0
+_RESTART_S = 15.0
 """The timeout for a broker to acknowledge a restart request."""
 _PROBE_S = 1.0
 """The timeout for a broker to respond to a liveness probe."""
@@ -123,6 +123,9 @@ class OperationsApi:
                     ErrorCode.INVALID_REQUEST,
                     "this broker is embedded in another program; only that program can restart it",
                 )
+            if obstacle := await self._node.run_in_thread(self._node.restart_obstacle):
+                detail = f"it keeps running, because it would not start again: {obstacle}"
+                raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
             await start_change()
             self._node.restart()
             return

@@ -154,6 +154,7 @@ class Registry:
         quorum = self._quorum
         if quorum.is_sole_voter:  # it accepts requests before it has replayed its log
             return self.node.is_caught_up or await quorum.catch_up(CATCH_UP_S)
+        patient = patient or (quorum.is_local and not self.node.is_caught_up)
         return (patient or quorum.has_quorum) and await quorum.catch_up(CATCH_UP_S)
 
     # --- reading ---------------------------------------------------------------------------------

@@ -174,14 +174,14 @@ def _check_quorum(
 ) -> Iterator[HealthProblem]:
     layout, voters = facts.layout, set(facts.layout.voters)
     majority, missing = len(voters) // 2 + 1, voters.difference(statuses, facts.unreachable)
-    is_single = len(layout.members) == len(voters) == 1
+    is_single = domains.is_single_host and len(voters) == 1
     working = {n for n in voters & able.serving if n not in statuses or _can_vote(n, statuses[n])}
     if voters and len(voters - missing) < majority:
         detail = f"it needs {majority} of {len(voters)} voters, and lacks {name_brokers(missing)}"
         yield describe("no_quorum", detail, missing)
     elif not able.serving or (layout.controller < 0 and not is_single):
         yield describe("no_controller")
-    elif is_single:
+    elif is_single and len(layout.members) == 1:
         yield describe("single_broker")
     elif domains.is_single_host and len(layout.members) > 1:
         yield describe("single_host")
