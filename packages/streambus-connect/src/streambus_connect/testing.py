@@ -50,9 +50,14 @@ class ConnectProcess:
 
     def signal(self, number: int) -> None:
         """Send a signal, such as ``SIGSTOP``, to the supervisor and all its tasks."""
-        if self.process.returncode is None:
-            with suppress(ProcessLookupError):
-                os.killpg(self.process.pid, number)
+        if self.process.returncode is not None:
+            return
+        pid = self.process.pid
+        _signal_group(pid, signal.SIGSTOP)  # so that it starts no task meanwhile
+        for each in (*_children_of(pid), pid):
+            _signal_group(each, number)
+        if number not in (signal.SIGSTOP, signal.SIGTSTP):
+            _signal_group(pid, signal.SIGCONT)
 
     def stop(self) -> int:
         """Shut down cleanly, and return the exit code."""
@@ -69,6 +74,24 @@ class ConnectProcess:
 
     def __exit__(self, *_: object) -> None:
         self.kill()
+
+
+def _signal_group(leader: int, number: int) -> None:
+    with suppress(ProcessLookupError, PermissionError):
+        os.killpg(leader, number)
+
+
+def _children_of(parent: int) -> list[int]:
+    if not os.path.exists("/proc/self/stat"):
+        command = ["pgrep", "-P", str(parent)]
+        listed = subprocess.run(command, capture_output=True, check=False)  # noqa: S603 - fixed
+        return list(map(int, listed.stdout.split()))
+    children = []
+    for pid in filter(str.isdecimal, os.listdir("/proc")):
+        with suppress(OSError, IndexError), open(f"/proc/{pid}/stat", "rb") as file:
+            if int(file.read().rpartition(b")")[2].split()[1]) == parent:
+                children.append(int(pid))
+    return children
 
 
 def _kill(

@@ -296,6 +296,11 @@ class BrokerConfig(ConfigAliases):
         "this is not set, a data directory keeps the number that it has",
         check=check_processes,
     )
+    process_hang_timeout_ms: int = setting(
+        20 * SECOND_MS,
+        "time in ms until one of several processes is replaced if it neither answers nor works",
+        minimum=SECOND_MS, maximum=24 * HOUR_MS,
+    )  # fmt: skip
     broker_timeout_ms: int = setting(
         1800,
         "time in ms without a heartbeat until a broker is fenced",

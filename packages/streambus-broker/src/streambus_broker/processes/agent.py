@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import json
 import os
-import signal
 import socket
 import sys
 from importlib import import_module
@@ -20,6 +18,7 @@ from streambus_broker.processes.channel import Channel, Exit
 from streambus_broker.processes.resizing import Resizer
 from streambus_broker.processes.settings import format_addresses
 from streambus_broker.security.principal import Principal
+from streambus_client.runtime.children import die_with_parent, prepare_child
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -27,7 +26,6 @@ if TYPE_CHECKING:
     from streambus_broker.broker import Broker
     from streambus_broker.http.metrics.broker import Metrics
 
-_PR_SET_PDEATHSIG = 1
 _SIZES_TIMEOUT_S = 5.0
 
 
@@ -50,9 +48,10 @@ class Agent:
         given = json.loads(assignment)
         if given["build"] != BUILD:
             sys.exit(Exit.OUTDATED)
-        _die_with_parent(given["parent"])
+        die_with_parent(given["lifeline"])
+        prepare_child()
         self.config = BrokerConfig(**given["settings"])
-        self._handlers: dict[str, Callable[..., Any]] = {}
+        self._handlers: dict[str, Callable[..., Any]] = {"ping": lambda: None}
         self._metrics: Metrics | None = None
         self.channel = Channel(socket.socket(fileno=given["channel"]), self._handlers)
 
@@ -109,14 +108,3 @@ class Agent:
         # Sorted, so that a replica's size replaces that of its unfinished copy.
         rows = sorted(row for each in answers.values() for row in each)
         return await self._resizer.step(indexes, {(topic, n): size for size, topic, n in rows})
-
-
-def _die_with_parent(parent_pid: int) -> None:
-    """Have Linux kill this process with its parent, even while it is stopped or hangs."""
-    if sys.platform == "linux":
-        with contextlib.suppress(ImportError, OSError, AttributeError):  # the channel remains
-            import ctypes
-
-            ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, ctypes.c_ulong(signal.SIGKILL))
-    if os.getppid() != parent_pid:
-        sys.exit(1)

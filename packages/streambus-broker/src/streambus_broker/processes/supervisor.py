@@ -10,7 +10,7 @@ Rules:
   has never joined.
 - A process whose folder is missing or empty starts only if process 0 confirms that no records
   depend on it, or if the operator gives them up.
-- A process that ends is started again, with a growing pause while it keeps failing.
+- A process that ends or hangs is started again, with a growing pause while it keeps failing.
 - The supervisor keeps the HTTP port open, and one process serves it until that process ends.
   Connections then wait in the backlog for the next one.
 - The supervisor tells every process where the others listen, so they connect locally.
@@ -29,11 +29,12 @@ from streambus_broker.environment import wall_clock_ms
 from streambus_broker.errors import ProcessError
 from streambus_broker.network.listener import bind
 from streambus_broker.processes.channel import Exit, Growth, GrowthCheck
-from streambus_broker.processes.child import Child
+from streambus_broker.processes.child import CHECK_S, Child
 from streambus_broker.processes.layout import Layout, Target
 from streambus_broker.processes.settings import BOUND, addresses, check_count, process_settings
 from streambus_broker.telemetry.health import ProcessState
 from streambus_broker.telemetry.logs import LogSink
+from streambus_client.runtime.children import reap_orphans
 
 if TYPE_CHECKING:
     import socket
@@ -121,6 +122,7 @@ class Supervisor:
             self._launch(index)
         self._spawn(self._start_others(announce))
         self._spawn(self._end_on_stop(on_stop))
+        self._spawn(self._reap_orphans())
         await self._ending.wait()
         timeout_s = self._config.shutdown_timeout_ms / 1000 + _HANDOVER_S
         first, *others = self._children.values()
@@ -140,6 +142,12 @@ class Supervisor:
         await self.stop.wait()
         on_stop()
         self._ending.set()
+
+    async def _reap_orphans(self) -> None:
+        while True:
+            await asyncio.sleep(CHECK_S)
+            if None not in (pids := {each.pid for each in self._children.values()}):
+                reap_orphans(pids)
 
     def _spawn(self, work: Coroutine[Any, Any, None]) -> None:
         """Run a task whose failure ends the service."""
@@ -229,7 +237,8 @@ class Supervisor:
                 settings |= first.start.shared
             began_s = loop.time()
             handlers: dict[str, Any] = {"gather": self._gather, "states": self._states}
-            code = await child.run(settings, handlers, self._http)
+            hang_timeout_s = self._config.process_hang_timeout_ms / 1000
+            code = await child.run(settings, handlers, self._http, hang_timeout_s)
             if self._ending.is_set():
                 return
             self._assign_http()

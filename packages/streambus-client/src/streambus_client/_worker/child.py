@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import contextvars
-import faulthandler
 import os
-import select
 import signal
 import socket
 import sys
@@ -16,6 +14,7 @@ from typing import Any
 from streambus_client._worker.application import Application, describe_load_error
 from streambus_client._worker.lifecycle import Lifecycle
 from streambus_client._worker.messages import LENGTH, Report, decode, encode
+from streambus_client.runtime.children import die_with_parent, prepare_child
 
 _FIRST_READ_BYTES = 16_384
 _STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM)
@@ -23,9 +22,9 @@ _STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM)
 
 def main(channel_fd: int, lifeline_fd: int) -> None:
     """Serve the parent on a socket, until the parent closes it."""
-    for fd in (channel_fd, lifeline_fd):
-        os.set_inheritable(fd, False)
-    _die_with_parent(lifeline_fd)
+    os.set_inheritable(channel_fd, False)
+    die_with_parent(lifeline_fd)
+    prepare_child()
     _set_up_signals()
     with socket.socket(fileno=channel_fd) as channel, suppress(EOFError, ConnectionError):
         os.register_at_fork(after_in_child=channel.close)
@@ -43,29 +42,6 @@ def main(channel_fd: int, lifeline_fd: int) -> None:
                 return
             channel.sendall(encode(application.topics))
             _serve(channel, lifecycle)
-
-
-def _die_with_parent(lifeline_fd: int) -> None:
-    """Kill this process group when the parent's end of a pipe closes.
-
-    Linux sends the signal itself, so a handler that holds the GIL cannot delay it. Unlike
-    ``PR_SET_PDEATHSIG``, this also ends the handler's subprocesses.
-    """
-    import fcntl  # not on Windows
-
-    def kill_if_closed(timeout_ms: int | None) -> None:
-        poll = select.poll()
-        poll.register(lifeline_fd, select.POLLIN)
-        if poll.poll(timeout_ms):
-            os.killpg(0, signal.SIGKILL)
-
-    if hasattr(fcntl, "F_SETSIG"):
-        fcntl.fcntl(lifeline_fd, fcntl.F_SETOWN, -os.getpgrp())
-        fcntl.fcntl(lifeline_fd, fcntl.F_SETSIG, signal.SIGKILL)
-        fcntl.fcntl(lifeline_fd, fcntl.F_SETFL, os.O_ASYNC)
-        kill_if_closed(0)
-    else:
-        threading.Thread(target=kill_if_closed, args=(None,), daemon=True).start()
 
 
 def _set_up_signals() -> None:
@@ -92,10 +68,6 @@ def _set_up_signals() -> None:
         signal.signal(number, ignore)
         signal.siginterrupt(number, False)
     os.register_at_fork(before=block, after_in_parent=unblock, after_in_child=restore)
-    for number in (signal.SIGTTIN, signal.SIGTTOU):  # a terminal would stop this background group
-        signal.signal(number, signal.SIG_IGN)
-    faulthandler.enable()
-    faulthandler.register(signal.SIGVTALRM, chain=True)  # see `ChildProcess.abort`
 
 
 def _serve(channel: socket.socket, lifecycle: Lifecycle) -> None:

@@ -13,8 +13,9 @@ from streambus_client._group.retries import ATTEMPT, GiveUp, Postpone, postponem
 from streambus_client._worker.limits import Ending, Reason
 from streambus_client._worker.messages import Report, StartError
 from streambus_client._worker.metrics import Counts
-from streambus_client._worker.process import EXIT_S, Exit, reap_orphans, spawn
+from streambus_client._worker.process import EXIT_S, Exit, spawn
 from streambus_client.errors import DecodeError
+from streambus_client.runtime.children import SupervisorClock, reap_orphans
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -43,7 +44,7 @@ class Child:
         kept_until: Before this time, failed jobs do not end it.
         failure_count: The jobs that have failed in it since the last success.
         job_count: The jobs that it has finished.
-        busy_since: When its job began; None while it is idle.
+        busy_since: When its job began, by the pool's clock; None while it is idle.
         ending: Why the parent ends it. It then gets no further job.
     """
 
@@ -69,6 +70,7 @@ class Pool:
 
     Attributes:
         children: The children that have loaded the application.
+        clock: Measures the jobs and starts.
         counts: The metrics.
         topics: The names of the topics, once a child has started.
         failure: Why a child could not be started.
@@ -83,6 +85,7 @@ class Pool:
         is_final: Callable[[Job, Exception], bool] = lambda *_: False,
     ) -> None:
         self.children: set[Child] = set()
+        self.clock = SupervisorClock()
         self.counts = Counts()
         self.topics: list[str] = []
         self.failure: StartError | None = None
@@ -186,7 +189,7 @@ class Pool:
         return child, response
 
     async def _call(self, child: Child, message: tuple[int, Job] | Report) -> Failure | Exit | None:
-        child.busy_since = began_at = monotonic()
+        child.busy_since = began_at = self.clock.read()
         outcome: str | None = "killed"
         try:
             response: Failure | Exit | None = await child.process.request(message)
@@ -199,7 +202,7 @@ class Pool:
             child.busy_since = None
             if outcome and not isinstance(message, Report):
                 record = job[0] if isinstance(job := message[1], list) else job
-                self.counts.on_call(record.topic, outcome, monotonic() - began_at)
+                self.counts.on_call(record.topic, outcome, self.clock.read() - began_at)
         return response
 
     def _release(self, child: Child) -> None:
@@ -265,16 +268,14 @@ class Pool:
                 await asyncio.sleep(min(failures / 2, _START_WAIT_S_MAX))
 
     async def _load(self, process: ChildProcess) -> None:
-        try:
-            async with asyncio.timeout(self._limits.start_s):
-                response = await process.request(self._setup)
-        except TimeoutError:
-            process.abort()
-            await asyncio.wait([process.ended], timeout=EXIT_S)
-            raise StartError(
-                f"its start exceeded --start-timeout {self._limits.start_s:g}"
-            ) from None
-        if isinstance(response, Exit):
+        loaded, deadline = process.request(self._setup), self.clock.read() + self._limits.start_s
+        while not loaded.done():
+            if self.clock.read() >= deadline:
+                process.abort()
+                await asyncio.wait([process.ended], timeout=EXIT_S)
+                raise StartError(f"its start exceeded --start-timeout {self._limits.start_s:g}")
+            await asyncio.wait([loaded], timeout=_CHECK_S)
+        if isinstance(response := loaded.result(), Exit):
             raise StartError(f"its process {response}")
         if isinstance(response, str):
             raise StartError(response)
@@ -288,7 +289,8 @@ class Pool:
         while not process.ended.done():
             if child.busy_since is not None and child.ending is None:
                 added_bytes = self._measure(process) - child.idle_bytes
-                child.ending = self._limits.during_job(monotonic() - child.busy_since, added_bytes)
+                elapsed_s = self.clock.read() - child.busy_since
+                child.ending = self._limits.during_job(elapsed_s, added_bytes)
                 if child.ending is not None:
                     process.abort()
             reap_orphans(self._pids)

@@ -4,22 +4,21 @@ from __future__ import annotations
 
 import asyncio
 import mmap
-import os
 import signal
 import socket
 import subprocess
 import sys
-from contextlib import ExitStack, asynccontextmanager, suppress
+from contextlib import ExitStack, asynccontextmanager
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from streambus_client._worker.messages import LENGTH, decode, encode
+from streambus_client.runtime.children import STACK_DUMP_S, ProcessGroup, open_lifeline
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Container
+    from collections.abc import AsyncIterator
 
 EXIT_S = 5.0
 """The time for a child's ``atexit`` functions and threads."""
-_STACK_DUMP_S = 0.25
 _PROGRAM = (
     "import sys; sys.path[:] = {path!r}; sys.stdout.reconfigure(line_buffering=True);"
     " from streambus_client._worker.child import main; main({channel}, {lifeline})"
@@ -56,6 +55,7 @@ class ChildProcess(asyncio.Protocol):
     def __init__(self, process: asyncio.subprocess.Process) -> None:
         self.pid = process.pid
         self._process = process
+        self._group = ProcessGroup(process.pid)
         self._loop = asyncio.get_running_loop()
         self._buffer = bytearray()
         self._response: asyncio.Future[Any] = self._loop.create_future()
@@ -87,17 +87,13 @@ class ChildProcess(asyncio.Protocol):
         self._transport.abort()
 
     def abort(self) -> None:
-        """Make the child print its stack and die, by a signal that leaves no core file."""
-        if self._process.returncode is None:
-            with suppress(ProcessLookupError):
-                os.kill(self.pid, signal.SIGVTALRM)
-            self._loop.call_later(_STACK_DUMP_S, self.kill)
+        """Make the child print its stack and die."""
+        self._group.abort()
+        self._loop.call_later(STACK_DUMP_S, self.kill)
 
     def kill(self) -> None:
         """Kill the child and its subprocesses."""
-        if not self.ended.done():  # afterwards, the id may be reused
-            with suppress(ProcessLookupError, PermissionError):
-                os.killpg(self.pid, signal.SIGKILL)
+        self._group.kill()
 
     async def _reap(self) -> Exit:
         code = await self._process.wait()
@@ -131,18 +127,6 @@ class ChildProcess(asyncio.Protocol):
         self._loop.call_later(EXIT_S, self.kill)
 
 
-def reap_orphans(child_pids: Container[int]) -> None:
-    """Reap the handlers' subprocesses, which the parent inherits as process 1 of a container.
-
-    asyncio reaps the children themselves, because it needs their exit codes.
-    """
-    if sys.platform == "linux":
-        flags = os.WEXITED | os.WNOHANG | os.WNOWAIT
-        with suppress(ChildProcessError):
-            while (ended := os.waitid(os.P_ALL, 0, flags)) and ended.si_pid not in child_pids:
-                os.waitpid(ended.si_pid, 0)
-
-
 @asynccontextmanager
 async def spawn() -> AsyncIterator[ChildProcess]:
     """Run a child during a block. It is a new interpreter, which inherits no lock or connection.
@@ -154,9 +138,7 @@ async def spawn() -> AsyncIterator[ChildProcess]:
         channel, child_channel = socket.socketpair()
         ours.enter_context(channel)
         channel_fd = theirs.enter_context(child_channel).fileno()
-        lifeline_fd, held_fd = os.pipe()
-        ours.callback(os.close, held_fd)
-        theirs.callback(os.close, lifeline_fd)
+        lifeline_fd = ours.enter_context(open_lifeline())
         program = _PROGRAM.format(path=sys.path, channel=channel_fd, lifeline=lifeline_fd)
         flags = subprocess._args_from_interpreter_flags()  # type: ignore[attr-defined]  # as multiprocessing does
         if getattr(sys.stdout, "write_through", False):

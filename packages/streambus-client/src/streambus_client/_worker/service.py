@@ -7,7 +7,6 @@ import logging
 import signal
 from contextlib import AsyncExitStack
 from itertools import chain
-from time import monotonic
 from typing import TYPE_CHECKING, Any
 
 import anyio
@@ -20,6 +19,7 @@ from streambus_client._worker.messages import LOG_FORMAT, StartError
 from streambus_client._worker.metrics import QueueStatus, Status
 from streambus_client._worker.pool import Pool
 from streambus_client.errors import ClientError
+from streambus_client.runtime.children import keep_exit_codes
 from streambus_client.runtime.probes import listen
 
 if TYPE_CHECKING:
@@ -80,8 +80,7 @@ class Service:
         """
         self._scope = anyio.CancelScope()
         self._group_retry = arguments.get("retry")
-        # If a launcher has ignored SIGCHLD, the handlers' failed subprocesses seem to succeed.
-        signal.signal(signal.SIGCHLD, signal.SIG_DFL)
+        keep_exit_codes()
         hangup = () if signal.getsignal(signal.SIGHUP) is signal.SIG_IGN else (signal.SIGHUP,)
         for number in (signal.SIGINT, signal.SIGTERM, *hangup):  # `nohup` keeps its effect
             asyncio.get_running_loop().add_signal_handler(number, self._on_signal, number)
@@ -204,7 +203,7 @@ class Service:
             ok, state, reason = False, "draining", "the worker takes no further job"
         elif self._pool.outage:
             ok, state, reason = False, "starting", self._pool.outage
-        now, children = monotonic(), self._pool.children
+        now, children = self._pool.clock.read(), self._pool.children
         ages_s = [now - each.busy_since for each in children if each.busy_since is not None]
         return Status(
             ok, state, reason, len(children), len(ages_s), max(ages_s, default=0.0),

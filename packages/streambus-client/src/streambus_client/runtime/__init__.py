@@ -2,6 +2,7 @@
 
 Its modules are internal, and may change in any release:
 
+- ``children``: the contract between a supervisor and its child processes.
 - ``metrics``: Prometheus' text format.
 - ``probes``: the HTTP server for a supervisor's health and metrics.
 

@@ -8,6 +8,7 @@ import signal
 import time
 from contextlib import ExitStack
 
+from streambus_client.runtime.children import keep_exit_codes
 from streambus_connect._commands.output import FAILED, command_arguments
 from streambus_connect._runtime.supervisor import Setup, Supervisor
 from streambus_connect.errors import FatalError
@@ -34,6 +35,7 @@ def run_connectors(
             for child in supervisor.children:
                 child.kill()
 
+    keep_exit_codes()
     for number in (signal.SIGINT, signal.SIGTERM):
         signal.signal(number, stop)
     signal.signal(signal.SIGHUP, lambda *_: setattr(supervisor, "is_reloading", True))

@@ -6,6 +6,8 @@ from contextlib import suppress
 from operator import attrgetter
 from typing import TYPE_CHECKING
 
+from streambus_client.runtime.metrics import labels, render
+
 if TYPE_CHECKING:
     from streambus_connect._runtime.status import Status
 
@@ -23,13 +25,13 @@ _METRICS = {
 
 def render_metrics(statuses: list[Status]) -> str:
     """Format all metrics. An unknown value has no sample."""
-    lines = []
+    families = []
     for suffix, (attribute, text) in _METRICS.items():
-        name = f"streambus_connect_{suffix}"
         kind = "counter" if suffix.endswith("_total") else "gauge"
-        lines += [f"# HELP {name} {text}", f"# TYPE {name} {kind}"]
+        samples = {}
         for each in statuses:
             with suppress(AttributeError):  # no snapshot
                 if (value := attrgetter(attribute)(each)) is not None:
-                    lines.append(f'{name}{{connector="{each.name}",task="{each.task}"}} {value:d}')
-    return "\n".join(lines) + "\n"
+                    samples[labels(connector=each.name, task=each.task)] = int(value)
+        families.append((suffix, kind, text, samples))
+    return render("streambus_connect", families)

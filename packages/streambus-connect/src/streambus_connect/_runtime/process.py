@@ -15,12 +15,13 @@ import sys
 import threading
 import time
 from contextlib import suppress
-from typing import BinaryIO
+from typing import BinaryIO, NoReturn
 
 import msgspec
 from msgspec.structs import replace
 
 from streambus_client import ClientError, Security
+from streambus_client.runtime.children import ProcessGroup, prepare_child
 from streambus_connect._config.connector import load_connector
 from streambus_connect._runtime.cluster import Cluster
 from streambus_connect._runtime.publisher import keep_measuring, log_snapshots, publish
@@ -31,6 +32,14 @@ from streambus_connect.errors import ConfigError
 
 _REPORT_S = 0.25
 _PUBLISH_TIMEOUT_S = 5
+_SUPERVISOR_PID = os.getppid()
+
+
+def _exit(code: int) -> NoReturn:
+    """Exit without waiting for a plugin's threads. An orphan also ends its subprocesses."""
+    if os.getppid() != _SUPERVISOR_PID:
+        ProcessGroup(os.getpid()).kill()
+    os._exit(code)
 
 
 def _report(task: Task, output: BinaryIO) -> None:
@@ -43,8 +52,8 @@ def _report(task: Task, output: BinaryIO) -> None:
 def _stop_at_end_of_input(task: Task, commands: BinaryIO) -> None:
     commands.read()
     task.stopping.set()
-    time.sleep(STOP_TIMEOUT_S)
-    os._exit(1)
+    time.sleep(STOP_TIMEOUT_S + 1)  # a living supervisor acts first, and logs the stacks
+    _exit(1)
 
 
 def _invalid_setting(task: Task) -> str | None:
@@ -104,10 +113,11 @@ def main(commands: BinaryIO, output: BinaryIO) -> None:
 
 
 if __name__ == "__main__":
-    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):  # a terminal signals them all
+    prepare_child()
+    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):  # systemd signals them all
         signal.signal(number, lambda *_: None)
     pipes = os.fdopen(os.dup(0), "rb"), os.fdopen(os.dup(1), "wb", buffering=0)
     os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
     os.dup2(2, 1)  # a plugin's `print` goes to the log
     main(*pipes)
-    os._exit(0)  # do not wait for a plugin's threads
+    _exit(0)

@@ -14,6 +14,12 @@ from contextlib import suppress
 import msgspec
 from msgspec.structs import replace
 
+from streambus_client.runtime.children import (
+    STACK_DUMP_S,
+    ProcessGroup,
+    SupervisorClock,
+    reap_orphans,
+)
 from streambus_connect._config.file import Section, read_sections
 from streambus_connect._runtime.status import Status
 from streambus_connect.errors import ConfigError
@@ -56,6 +62,7 @@ class Child:
     """One task, across the restarts of its process.
 
     Attributes:
+        pid: The id of its latest process.
         status: The last status that the process reported.
         has_reported: Whether a process has validated its settings, or has exited.
     """
@@ -67,12 +74,13 @@ class Child:
         owner = f"{socket.gethostname()}:{os.getpid()}"
         self.status = Status(name=section.name, kind=section.kind, owner=owner, task=task)
         self.has_reported = False
+        self._clock = SupervisorClock()
         self._backoff_s = _BACKOFF_S
         self._start(is_reload=is_reload)
 
     def _start(self, *, is_reload: bool = False) -> None:
         self._files = self.section.referenced_files()
-        self._started_at = time.monotonic()
+        self._started_at = self._clock.read()
         self._active_at = self._started_at + _START_S
         self._restart_at: float | None = None
         self._is_released = False
@@ -80,7 +88,9 @@ class Child:
             [sys.executable, "-P", "-u", "-m", "streambus_connect._runtime.process"],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
+            process_group=0,
         )
+        self.pid, self._group = self._process.pid, ProcessGroup(self._process.pid)
         self._send(
             msgspec.json.encode(Assignment(self.section, self._setup, self.status, is_reload))
         )
@@ -100,7 +110,7 @@ class Child:
                 with suppress(msgspec.DecodeError):  # cut off by a crash
                     self.status = msgspec.json.decode(line, type=Status, strict=False)
                 if self.status.state != "stalled":
-                    self._active_at = time.monotonic()
+                    self._active_at = self._clock.latest_s
                 self.has_reported = True
         self.has_reported = True
 
@@ -110,19 +120,20 @@ class Child:
 
     def supervise(self) -> None:
         """Let a new process begin its work, and restart an exited or stalled process."""
-        now = time.monotonic()
+        now = self._clock.read()
         if self._restart_at is not None:
             if now >= self._restart_at:
                 self.status.restarts += 1
                 self._start()
         elif (code := self._process.poll()) is not None:
+            self.kill()
             cause = f"signal {-code}" if code < 0 else f"code {code}"
             self._schedule_restart(f"the process exited with {cause}" if code else None)
         elif not self._is_released:
             self._is_released = True
             self._send(b"")
         elif now > self._active_at + self._setup.stall_timeout_s:
-            self.wait(now)
+            self.wait(time.monotonic())
             self._schedule_restart("the task was stalled for longer than --stall-timeout")
         elif now > self._active_at + self._setup.stalled_after_s:
             self.status.state = "stalled"  # a frozen process cannot report this itself
@@ -130,7 +141,7 @@ class Child:
     def _schedule_restart(self, error: str | None) -> None:
         self.stop()
         self._reader.join(1)
-        now, status = time.monotonic(), self.status
+        now, status = self._clock.read(), self.status
         has_worked = status.records or now > self._started_at + _STABLE_S
         self._backoff_s = _BACKOFF_S if has_worked else min(2 * self._backoff_s, _BACKOFF_S_MAX)
         self._restart_at = now + self._backoff_s
@@ -147,15 +158,19 @@ class Child:
             self._process.stdin.close()
 
     def wait(self, deadline: float) -> None:
-        """Wait for the process to exit; kill it at the deadline."""
+        """Wait for the process to exit; at the deadline, log its stacks and kill it."""
         with suppress(subprocess.TimeoutExpired):
             self._process.wait(max(deadline - time.monotonic(), 0))
+        if self._process.returncode is None:
+            self._group.abort()
+            with suppress(subprocess.TimeoutExpired):
+                self._process.wait(STACK_DUMP_S)
         self.kill()
         self._process.wait()
 
     def kill(self) -> None:
-        """End the process without a last write. Safe from a signal handler."""
-        self._process.kill()
+        """End the process group without a last write. Safe from a signal handler."""
+        self._group.kill()
 
 
 def _stop(children: list[Child]) -> None:
@@ -198,6 +213,7 @@ class Supervisor:
                         _log.error("nothing was reloaded: %s", error)
                 for child in self.children:
                     child.supervise()
+                reap_orphans({each.pid for each in self.children})
                 if until_all_failed and all(x.status.state == "failed" for x in self.children):
                     return
                 time.sleep(_CHECK_S)
