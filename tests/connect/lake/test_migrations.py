@@ -114,6 +114,27 @@ def test_rename_does_not_replace_the_users_column(lake):
     assert lake.rows() == [{"id": 1, "a": "x", "note": "y"}]
 
 
+def test_added_column_does_not_take_over_the_users_values(lake):
+    rows = pa.table({"id": [1], "prepared": pa.nulls(1, pa.string()), "note": ["y"]})
+    write_deltalake(lake.root / "t", rows)
+    migrate(lake)
+    migrate(lake, prepared="text")
+    for step in (
+        lambda: apply(lake, ("u", {"id": 1, "note": "before its definition"})),
+        lambda: migrate(lake, prepared="text", note="text"),
+        lambda: migrate(lake, prepared="text", note="int4", is_replaced=True),
+        lambda: migrate(lake, prepared="text", former=("note",)),
+    ):
+        with pytest.raises(MigrationError, match="your column note"):
+            step()
+    assert lake.rows() == rows.to_pylist()
+    renamed = rows.rename_columns({"note": "mine"})
+    write_deltalake(lake.root / "t", renamed, mode="overwrite", schema_mode="overwrite")
+    migrate(lake, prepared="text", note="text")
+    apply(lake, ("u", {"id": 1, "prepared": "p", "note": "n"}))
+    assert lake.rows() == [{"id": 1, "prepared": "p", "mine": "y", "note": "n"}]
+
+
 def test_changed_partition_column_pauses_the_topic(lake):
     DeltaTable.create(lake.root / "t", pa.schema({"id": "int64", "a": "string"}), partition_by="a")
     migrate(lake, a="text")

@@ -1,6 +1,7 @@
 """``streambus connect verify`` beside a running source, `sql` sink and `delta` sink."""
 
 import threading
+from functools import partial
 
 import psycopg
 import pyarrow as pa
@@ -251,7 +252,11 @@ def test_verify_waits_for_migrations_and_holds_nothing_in_the_source(copies):
     with once("before catch up", lambda: copies.sql("set local lock_timeout = '60s'; lock t")):
         copies.sql("update copy.t set id = 99 where id = 1")  # the number of rows stays
         assert named(verify(copies, "--repair", code=8)["copy", "t"]) == [("extra", 99)]
-    assert copies.sql("select max(row_count) from copy.offsets") == [(20,)]
+
+    copies.sql("delete from copy.t where id in (2, 99)")
+    verify(copies, "--repair")
+    copies.sql("drop table t")  # after the repair, all rows are the sink's again
+    copies.running["copy"].wait(lambda: copies.sql("select to_regclass('copy.t')") == [(None,)])
 
 
 def test_verify_repairs_unwrapped_rows_and_accepts_ignored_deletes(copies):
@@ -292,3 +297,31 @@ def test_verify_shows_no_key_that_the_source_has_not_examined(copies):
     copies.sql("insert into seen select card from t")
     result = verify(copies, "--wait", "1", code=7)["copy", "seen"]
     assert (result["missing"], result["differences"]) == (1, [])
+
+
+def test_concurrent_inserts_of_equal_rows_hide_no_missing_row(copies):
+    del copies.settings["lake"]
+    copies.both("create table log (n int); alter table log replica identity full")
+    copies.sql("insert into log values (1)")
+    copies.settle("log")
+    copies.sql("delete from copy.log")
+    insert = partial(copies.sql, "insert into log values (1)")
+    with intercepted(lambda name: name == "before catch up" and insert()):
+        assert verify(copies, code=7)["copy", "log"]["reason"] == "changes"
+    with once("before catch up", insert):
+        assert named(verify(copies, code=8)["copy", "log"]) == [("missing", 1)]
+
+
+def test_printed_repair_keeps_truncated_rows(copies):
+    del copies.settings["lake"]
+    copies.both(TABLE)
+    copies.sql(FILL)
+    copies.settle("t")
+    copies.sql("truncate t; insert into t values (21, 'new')")
+    sink = copies.running["copy"]
+    sink.wait(lambda: sink.status.tables and len(copies.rows("copy", "t")) == 21)
+    remedy = verify(copies, code=8)["copy", "t"]["remedy"]
+    copies.sql("delete from copy.t where id = 21")
+    assert "--ignore-extra`" in verify(copies, "--ignore-extra", code=8)["copy", "t"]["remedy"]
+    paste(remedy)
+    assert len(copies.rows("copy", "t")) == 21

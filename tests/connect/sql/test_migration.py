@@ -11,10 +11,10 @@ from streambus_connect.errors import ConflictError
 ID, V = SourceColumn(1, "id", ColumnType("int4")), SourceColumn(2, "v", ColumnType("numeric"))
 
 
-def migrate(target, *columns, topic="t", is_replaced=False, **more):
+def migrate(target, *columns, topic="t", is_replaced=False, key=("id",), **more):
     sink = target.sink
     sink.source_tables = {topic: TableId("shop", "public", "t")}
-    sink.definitions = {topic: TableDefinition(1, columns, ("id",), **more)}
+    sink.definitions = {topic: TableDefinition(1, columns, key, **more)}
     return sink.migrate(topic, sink.positions([TopicPartition(topic, 0)]), is_replaced=is_replaced)
 
 
@@ -30,7 +30,15 @@ def _followed(target):
     write(target, id=1, v="1.5")
 
 
-@pytest.mark.parametrize("other", ["insert into t values (2, 2)", "alter table t add x int", ""])
+@pytest.mark.parametrize(
+    "other",
+    [
+        "insert into t values (2, 2)",
+        "delete from t; insert into t values (2, 1.5)",
+        "alter table t add x int",
+        "",
+    ],
+)
 def test_only_the_sinks_own_data_is_dropped(target, other):
     target.sql(other)
     assert target.sink.facts("t").is_exclusive == (not other)
@@ -38,6 +46,26 @@ def test_only_the_sinks_own_data_is_dropped(target, other):
     assert (1.5 in target.rows()[0]) == ("insert" in other)
     assert bool(migrate(target, ID, fate="dropped")) == bool(other)
     assert target.sql("select to_regclass('t') is not null") == [(bool(other),)]
+
+
+@pytest.mark.parametrize("is_shared", [False, True])
+def test_ownership_outlasts_changes_of_the_key(target, is_shared):
+    write(target, id=2, v="2")
+    target.sql("update t set id = 9 where id = 2" * is_shared)
+    decimal_id = SourceColumn(1, "id", ColumnType("numeric", modifier=(5 << 16) + 2 + 4))
+    row = {"id": 3, "v": "3"}
+    for step in (
+        lambda: migrate(target, decimal_id, V),  # 1 becomes 1.00
+        lambda: write(target, **row),
+        lambda: target.write({"op": "d", "before": row}, keys=[{"id": 3}]),
+        lambda: migrate(target, decimal_id, V, key=()),
+        lambda: write(target, id=1, v="7"),  # an older record still has the key
+        lambda: target.write(*[{"op": "c", "after": row}] * 2),
+        lambda: target.write({"op": "d", "before": row}),
+        lambda: migrate(target, decimal_id, key=()),
+    ):
+        step()
+        assert target.sink.facts("t").is_exclusive != is_shared
 
 
 def test_conversion_loses_values_only_before_a_snapshot(target):

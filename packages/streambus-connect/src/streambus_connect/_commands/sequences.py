@@ -2,20 +2,27 @@
 
 from __future__ import annotations
 
+import time
 from contextlib import closing
 from typing import TYPE_CHECKING
 
 from streambus_connect._commands.output import PARTLY_DONE, Output, print_message, table
 from streambus_connect._config.options import SinkOptions
 from streambus_connect._rows.sequences import SEQUENCES, Sequence
-from streambus_connect._runtime.markers import MarkerReader
+from streambus_connect._runtime.checkpoints import stored_position
+from streambus_connect._runtime.cluster import available_offsets
+from streambus_connect._runtime.markers import Marker, MarkerReader
 from streambus_connect._runtime.progress import input_topics, measure
 from streambus_connect.errors import ConfigError, InvalidRecordError, OutageError
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator
+
     from streambus_connect._commands.session import Session
 
 _Sources = dict[tuple[str, ...], dict[str, Sequence]]
+CATCH_UP_S = 15.0
+"""How long a source may take to store a position after its database's last commit."""
 
 
 def _source_sequences(session: Session, names: set[str], problems: list[str]) -> _Sources:
@@ -41,15 +48,45 @@ def _source_sequences(session: Session, names: set[str], problems: list[str]) ->
     return found
 
 
+def _unpublished(session: Session, markers: list[Marker]) -> Iterator[str]:
+    """Name the sources of the file that have not published all rows of these tables."""
+    from streambus_connect._postgres.comparison import ComparedSource
+
+    for section in session.sections:
+        names = {".".join(x.table[1:]) for x in markers if x.connector == section.name}
+        if not names or section.table.get("type") != "postgres":
+            continue
+        with session.task(section) as task:
+            try:
+                with closing(ComparedSource(task.connector.settings, task.context)) as source:
+                    lsn, deadline = source.present_lsn(), time.monotonic() + CATCH_UP_S
+                    while True:
+                        position = stored_position(task)
+                        late = names & source.behind(position, lsn, source.tables(position))
+                        if not late or time.monotonic() > deadline:
+                            break
+                        time.sleep(0.3)
+            except OutageError as error:
+                yield f"cannot read {section.name}: {task.describe(error)}"
+                continue
+        if late:
+            yield (
+                f"{section.name} has not caught up with {min(late)}, so the next values may be too"
+                " low; let it run, and repeat the command"
+            )
+
+
 def set_sequences(session: Session, name: str, output: Output, *, dry_run: bool) -> int:
     """Advance the sequences of a sink's tables, and return the exit code."""
     section = next((each for each in session.sections if each.name == name), None)
     if not section or section.table.get("type") != "sql":
         raise ConfigError(name, "is not a sql sink of the file")
     advances, problems = [], []
+    by_rows: dict[str, Marker] = {}  # the topics whose next values depend on a complete copy
     with session.task(section) as task:  # which reports a missing extra
         from streambus_connect._sql.sequences import SequencedSqlSink
 
+        ends = available_offsets(task.admin, *input_topics(task)[0])
         measure(task)
         if task.status.lag != 0:
             problems.append(f"{name} has records to write; repeat the command when its lag is 0")
@@ -69,6 +106,14 @@ def set_sequences(session: Session, name: str, output: Output, *, dry_run: bool)
                     problems.append(f"cannot set the sequences of {topic}: {task.describe(error)}")
                 else:
                     advances += found
+                    if topic in markers and any(x.after and x.basis == "rows" for x in found):
+                        by_rows[topic] = markers[topic]
+        if by_rows and not problems:
+            problems += _unpublished(session, list(by_rows.values()))
+            now = available_offsets(task.admin, *by_rows.keys() & input_topics(task)[0])
+            added = {x: range((ends.get(x) or range(0)).stop, y.stop) for x, y in now.items() if y}
+            if any(each.record_count for each in task.cluster.read(added)):
+                problems.append(f"{name} has received records meanwhile; repeat the command")
     unknown = (each for each in advances if each.after is None)
     problems += [f"set the sequence of {x.column} in {x.table} yourself" for x in unknown]
     rows = [each._asdict() for each in advances]

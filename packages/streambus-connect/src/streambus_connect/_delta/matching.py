@@ -36,9 +36,10 @@ def comparable(schema: Any, rows: list[Row], *, are_keys: bool) -> Any:
     return table.take(list(distinct.values())) if found.types == [x.type for x in fields] else None
 
 
-def count_rows(table: DeltaTable) -> int:
-    """The number of rows."""
-    result = QueryBuilder().register("t", table).execute("SELECT count(*) FROM t")
+def count_rows(table: DeltaTable, column: str | None = None) -> int:
+    """The number of rows, or of those that have a value in a column."""
+    query = f"SELECT count({quoted(column) if column else '*'}) FROM t"  # noqa: S608 - quoted
+    result = QueryBuilder().register("t", table).execute(query)
     return int(pa.table(result.read_all())[0][0].as_py())
 
 

@@ -6,6 +6,7 @@ Rules:
     2. Values are discarded for a new type only if a snapshot is about to write every row again.
     3. A column that the sink has not added is dropped only from an exclusive table.
     4. A key column is dropped only before a snapshot, since unread changes still need it.
+    5. A new column of the source takes over another writer's column only if that has no values.
 """
 
 from __future__ import annotations
@@ -86,6 +87,15 @@ def _type_of(column: SourceColumn, definition: TableDefinition) -> Any:
 
 def _is_own(field: Any) -> bool:
     return mark_of(field) is not None or is_from_schema(field)
+
+
+def foreign_columns(
+    stored: Any, last: TableDefinition, declared: Mapping[str, Any]
+) -> dict[str, str]:
+    """The columns that neither the sink nor its source has added, by their names in lower case."""
+    known = {*declared, *(each.lower() for each in (*last.names, *last.former))}
+    names = (x.name for x in stored if not _is_own(x) and not is_generated(x))
+    return {each.lower(): each for each in names if each.lower() not in known}
 
 
 def _holds(stored: Any, wanted: Any) -> bool:

@@ -15,7 +15,7 @@ from deltalake.exceptions import CommitFailedError, DeltaError
 from streambus_client import TopicPartition
 from streambus_connect._delta.matching import comparable
 from streambus_connect._delta.merge import is_generated, limit_values, reduce_changes
-from streambus_connect._delta.migration import plan
+from streambus_connect._delta.migration import foreign_columns, plan
 from streambus_connect._delta.rewrite import with_converted_columns
 from streambus_connect._delta.table import Table
 from streambus_connect._lake.settings import DeltaSettings  # noqa: TC001 - the runtime reads it
@@ -28,7 +28,7 @@ from streambus_connect._rows.tables import MigrationError, TableFacts, TableSink
 from streambus_connect.errors import ConfigError, ConflictError, InvalidRecordError
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterable, Iterator
 
     from streambus_client import RecordColumns
     from streambus_connect._plugin import Context, Position, Positions
@@ -36,6 +36,12 @@ if TYPE_CHECKING:
 
 _ATTEMPTS_MAX = 10
 _VIOLATION = re.compile(r"Invalid data found.*")
+_AGAIN = "set exclusive = true if nothing else writes the table, and request a snapshot"
+
+
+def _name_error(topic: str, column: str, root: object) -> MigrationError:
+    problem = f"the source needs the name of your column {column} in {root}"
+    return MigrationError(topic, Finding(problem, f"rename that column, or {_AGAIN}"))
 
 
 class DeltaSink(LakeSink, TableSink):
@@ -148,21 +154,17 @@ class DeltaSink(LakeSink, TableSink):
             if any(table.position(each) != at.get(each) for each in {first, *at}):
                 raise ConflictError(f"another writer has moved the positions in {root}")
             if definition.fate:
-                problem = (
-                    f"the source of {root} was {definition.fate}, and the sink deletes no files"
-                )
-                return (
-                    Finding(problem, f"delete {root} if nobody needs it") if stored.names else None
-                )
+                problem = f"the source table was {definition.fate}, but its copy in {root} remains"
+                remedy = f"if you no longer need the copy, delete the folder {root}"
+                return Finding(problem, remedy) if stored.names else None
             options = {"is_replaced": is_replaced, "is_exclusive": self.settings.exclusive}
             found = plan(stored, table.definition(), definition, self._declared, **options)
-            again = "set exclusive = true if nothing else writes the table, and request a snapshot"
-            if found.foreign:
-                problem = f"the source needs the name of your column {found.foreign[0]} in {root}"
-                raise MigrationError(topic, Finding(problem, f"rename that column, or {again}"))
+            named = self._foreign(table, (*definition.names, *definition.former))
+            if taken := found.foreign or [each for each in named if table.has_values(each)]:
+                raise _name_error(topic, taken[0], root)
             if found.blocked:
                 problem = f"the stored values of {found.blocked[0]} in {root} do not fit its source"
-                raise MigrationError(topic, Finding(problem, again))
+                raise MigrationError(topic, Finding(problem, _AGAIN))
             table.check_partitioning(found.schema, is_complete=True)
             obstacle = table.obstacle(found)
             try:
@@ -176,7 +178,15 @@ class DeltaSink(LakeSink, TableSink):
                 remedy = f"rewrite {root} without the partitions or constraints of changed columns"
                 raise MigrationError(topic, Finding(f"cannot migrate {root}: {obstacle}", remedy))
         problem = f"{root} keeps the dropped columns {', '.join(found.kept)}"
-        return Finding(problem, again) if found.kept else None
+        return Finding(problem, _AGAIN) if found.kept else None
+
+    def _foreign(self, table: Table, names: Iterable[str]) -> list[str]:
+        """The columns of other writers that have one of these names."""
+        if self.settings.exclusive or not (last := table.definition()):
+            return []
+        columns = foreign_columns(table.schema(), last, self._declared)
+        wanted = {each.lower() for each in set(names)} if columns else set()
+        return [column for name, column in columns.items() if name in wanted]
 
     def facts(self, topic: str) -> TableFacts:
         """Describe a topic's table."""
@@ -222,6 +232,9 @@ class DeltaSink(LakeSink, TableSink):
             for change in self._reader.changes(chunk, envelopes=True, key=key or None)
         ]
         if self.follows_migrations and (definition := table.definition()):
+            # A change can precede the definition that has its new column.
+            if taken := self._foreign(table, (x for each in changes for x in each.row or ())):
+                raise _name_error(batches[0].topic, taken[0], table.store.root)
             # Unread changes may still have a column that the table has dropped.
             dropped = set(definition.former).difference(each.name for each in stored)
             for name, change in product(dropped, changes):

@@ -178,6 +178,10 @@ class Table:
             return 0
         return count_rows(self._delta) if keys is None else count_keys(self._delta, keys)
 
+    def has_values(self, column: str) -> bool:
+        """Whether a column has a value other than null."""
+        return self._delta is not None and count_rows(self._delta, column) > 0
+
     def delete(self, positions: Positions, rows: Any = None) -> int:
         """Delete all rows or the given ones, if the positions are still the stored ones."""
         if self._delta is None or any(self.position(x) != each for x, each in positions.items()):

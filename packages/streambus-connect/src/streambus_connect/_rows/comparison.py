@@ -127,5 +127,5 @@ class ComparedSink(TableSink):
         """Write records without moving the positions, or raise `ConflictError`."""
         self.write([batch], at, at)
 
-    def on_repaired(self, copy: Copy, foreign_count: int) -> None:
-        """A comparison after a repair has found this many rows that the source lacks."""
+    def on_repaired(self, copy: Copy) -> None:
+        """A comparison after a repair has found no row that the source lacks."""

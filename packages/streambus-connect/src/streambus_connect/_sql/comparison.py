@@ -161,17 +161,14 @@ class ComparedSqlSink(SqlSink, ComparedSink):
     def erase(self, copy: Copy, identities: list[str], at: Positions) -> None:
         """Delete rows without triggers, since a cascade could reach those of other writers."""
         with self._whole(copy.topic, at) as (database, table):
-            condition, values = self._where(database, copy, identities)
-            done = database.execute(f"DELETE FROM {self._stored(copy)} WHERE {condition}", values)
-            Ownership(database, self._offsets).add_rows(table.name, -done.rowcount)
+            ownership, triggers = Ownership(database, self._offsets), self.settings.fires_triggers
+            writer = Writer(database, table, (), triggers=triggers, hashed=ownership.hashed(table))
+            writer.delete_where(*self._where(database, copy, identities))
+            ownership.add_rows(table.name, writer.checksum)
             if table.has_triggers:
                 database.execute("SET LOCAL session_replication_role TO DEFAULT")
 
-    def on_repaired(self, copy: Copy, foreign_count: int) -> None:
-        """Correct the number of the sink's own rows, by which migrations detect other writers."""
-        with self._session() as database, database.patient():
-            if (ownership := Ownership(database, self._offsets)).get(copy.name):
-                query = f"""
-                    SELECT (SELECT count(*) FROM {copy.name}) - row_count
-                    FROM {self._offsets} WHERE connector = $1"""
-                ownership.add_rows(copy.name, database.value(query, copy.name) - foreign_count)
+    def on_repaired(self, copy: Copy) -> None:
+        """Correct the checksum, which has a row twice if the sink has had to insert it again."""
+        with self._whole(copy.topic) as (database, table):
+            Ownership(database, self._offsets).adopt_rows(table)

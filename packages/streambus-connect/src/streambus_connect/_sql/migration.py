@@ -12,6 +12,7 @@ Rules:
 from __future__ import annotations
 
 from contextlib import suppress
+from functools import cached_property
 from typing import TYPE_CHECKING
 
 import psycopg
@@ -27,7 +28,7 @@ from streambus_connect._sql.column_types import (
     provide_type,
 )
 from streambus_connect._sql.database import Database, Table, quoted
-from streambus_connect._sql.ownership import Owned, Ownership
+from streambus_connect._sql.ownership import Owned, Ownership, hashed_columns
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -59,6 +60,12 @@ def predecessors(old: TableDefinition, new: TableDefinition) -> dict[str, Source
         return {each.name: each for each in old.columns if each.name in new.names}
     numbered = {each.number: each for each in old.columns}
     return {each.name: numbered[each.number] for each in new.columns if each.number in numbered}
+
+
+def _hash_inputs(definition: TableDefinition) -> list[object]:
+    """The facts of a definition on which the hashes of its rows depend. Pure."""
+    columns = hashed_columns(definition)
+    return [(definition.oid, x.number, replace(x.type, labels=None), x.expression) for x in columns]
 
 
 def set_not_null(database: Database, name: str, columns: Iterable[str]) -> None:
@@ -104,10 +111,14 @@ class Migration:
         self._database.execute(f"ALTER TABLE {self._name} {clause}")
         self._table = self._database.describe(self._name)
 
-    def _has_all_rows(self) -> bool:
+    @cached_property
+    def _has_written_all_rows(self) -> bool:
+        """The checksum tells this only until a hashed column is altered."""
         self._database.lock_table(self._name)  # so that the answer stays true
-        is_known = self._is_replaced or self._settings.exclusive
-        return is_known or self._ownership.has_all_rows(self._name)
+        return self._ownership.has_all_rows(self._table)
+
+    def _has_all_rows(self) -> bool:
+        return self._is_replaced or self._settings.exclusive or self._has_written_all_rows
 
     def _may_discard(self, name: str, owned: Owned) -> bool:
         if not (owned.is_created and self._database.exists(name)):
@@ -173,6 +184,8 @@ class Migration:
         for column in new.columns if old.oid == new.oid else ():
             if column.number in owned.ignored:
                 self._require_wanted(owned.ignored[column.number], column.name, new.key)
+        is_rehashed = _hash_inputs(old) != _hash_inputs(new)
+        adopts_rows = is_replaced or (is_rehashed and self._has_written_all_rows)
         is_rekeyed = {before[x].name if x in before else None for x in new.key} != set(old.key)
         if is_rekeyed and old.key and set(self._table.primary_key) == set(old.key):
             self._alter(f"DROP CONSTRAINT {quoted([self._database.value(_PRIMARY_KEY, name)])}")
@@ -191,8 +204,9 @@ class Migration:
         ignored = {x.number: x.name for x in whole.columns if x not in new.columns}
         owned = replace(owned, definition=new, ignored=ignored)
         set_not_null(self._database, name, unconstrained(self._table, owned))
-        count = self._database.value(f"SELECT count(*) FROM {name}") if is_replaced else None
-        self._ownership.put(name, owned, count)
+        self._ownership.put(name, owned)
+        if adopts_rows:
+            self._ownership.adopt_rows(self._table)
 
     def _require_wanted(self, old: str, new: str, key: tuple[str, ...]) -> None:
         """A column that was ignored must not appear through a rename, or without its values."""

@@ -2,6 +2,9 @@
 
 The entries are rows of the offsets table, so they commit with the data, a backup has both, and no
 source captures them. Their ``connector`` is the table's quoted name, which no connector can have.
+
+An entry's ``checksum`` is the sum of the hashes of the rows that the sink has left in the table.
+Unlike a count, it notices another writer's row that has taken the place of a missing one.
 """
 # ruff: noqa: S608 - names are quoted
 
@@ -11,14 +14,19 @@ from typing import TYPE_CHECKING, Literal
 
 import msgspec
 
-from streambus_connect._rows.definitions import TableDefinition  # noqa: TC001 - for msgspec
+from streambus_connect._rows.definitions import (  # noqa: TC001 - for msgspec
+    SourceColumn,
+    TableDefinition,
+)
+from streambus_connect._sql.database import Database, Table, quoted
 from streambus_connect.errors import FatalError
 
 if TYPE_CHECKING:
-    from streambus_connect._sql.database import Database, Table
+    from collections.abc import Sequence
+    from decimal import Decimal
 
 _HAS_COLUMNS = "SELECT 1 FROM pg_attribute WHERE attrelid = to_regclass($1) AND attname = 'owned'"
-_ADD_COLUMNS = "ALTER TABLE {} ADD IF NOT EXISTS owned jsonb, ADD IF NOT EXISTS row_count bigint"
+_ADD_COLUMNS = "ALTER TABLE {} ADD IF NOT EXISTS owned jsonb, ADD IF NOT EXISTS checksum numeric"
 
 
 class Owned(msgspec.Struct, frozen=True):
@@ -36,6 +44,22 @@ class Owned(msgspec.Struct, frozen=True):
     is_created: bool
     ignored: dict[int, str] = msgspec.field(default_factory=dict)
     version: Literal[1] = 1
+
+
+def hashed_columns(definition: TableDefinition) -> list[SourceColumn]:
+    """The columns that a row's hash covers: the key, or all if there is none. Pure."""
+    return [x for x in definition.columns if x.name in definition.key or not definition.key]
+
+
+def hashed_names(table: Table, owned: Owned | None) -> list[str]:
+    """The hashed columns that a table has. With rules, a write cannot return its rows. Pure."""
+    columns = hashed_columns(owned.definition) if owned and not table.has_rules else ()
+    return [each.name for each in columns if each.name in table.columns]
+
+
+def row_hash(names: Sequence[str]) -> str:
+    """SQL for the 64-bit hash of some columns of the row ``t``."""
+    return f"hashtextextended(ROW({', '.join(f't.{quoted([x])}' for x in names)})::text, 0)"
 
 
 class Ownership:
@@ -68,35 +92,49 @@ class Ownership:
         names = self._database.execute(query, [topic]).fetchall()
         return names[0][0] if len(names) == 1 else None
 
-    def put(self, name: str, owned: Owned, row_count: int | None = None) -> None:
-        """Store an entry. Without ``row_count``, the number of the sink's rows stays."""
+    def put(self, name: str, owned: Owned) -> None:
+        """Store an entry. Its checksum stays, or begins as that of no rows."""
         self._database.execute(
-            f"INSERT INTO {self._offsets} AS t (connector, topic, partition, next_offset,"
-            " fingerprint, version, owned, row_count)"
-            " VALUES ($1, $2, -1, 0, 0, 1, $3, coalesce($4::int8, 0))"
-            " ON CONFLICT (connector, topic, partition)"
-            " DO UPDATE SET owned = $3, row_count = coalesce($4::int8, t.row_count)",
-            [name, owned.topic, msgspec.json.encode(owned).decode(), row_count],
+            f"INSERT INTO {self._offsets} (connector, topic, partition, next_offset,"
+            " fingerprint, version, owned, checksum) VALUES ($1, $2, -1, 0, 0, 1, $3, 0)"
+            " ON CONFLICT (connector, topic, partition) DO UPDATE SET owned = $3",
+            [name, owned.topic, msgspec.json.encode(owned).decode()],
         )
 
     def forget(self, name: str) -> None:
         """Remove an entry."""
         self._database.execute(f"DELETE FROM {self._entry}", [name])
 
-    def add_rows(self, name: str, count: int) -> None:
-        """Count the rows that the sink has inserted, less those that it has deleted."""
-        if count and self._is_prepared:
-            total = "row_count = greatest(row_count + $2, 0)"
-            statement = f"UPDATE {self._offsets} SET {total} WHERE connector = $1"
-            self._database.execute(statement, [name, count])
+    def hashed(self, table: Table) -> list[str]:
+        """The columns that a table's checksum covers; none if it has no entry."""
+        return hashed_names(table, self.get(table.name))
 
-    def has_all_rows(self, name: str) -> bool:
-        """Whether a table has just as many rows as the sink has left in it, or none."""
-        query = f"SELECT (SELECT count(*) FROM {name}) IN (0, row_count) FROM {self._entry}"
-        return bool(self._database.value(query, name))
+    def add_rows(self, name: str, checksum: int) -> None:
+        """Add the hashes of the rows that the sink has inserted, less those of the deleted ones."""
+        if checksum:
+            statement = f"UPDATE {self._offsets} SET checksum = checksum + $2 WHERE connector = $1"
+            self._database.execute(statement, [name, checksum])
+
+    def _checksums(self, table: Table) -> tuple[Decimal, Decimal] | None:
+        """The checksum of a table's rows, and that of its entry, as of one moment."""
+        if not (owned := self.get(table.name)):
+            return None
+        total = f"SELECT sum({row_hash(hashed_names(table, owned))}) FROM {table.name} t"
+        query = f"SELECT coalesce(({total}), 0), checksum FROM {self._entry}"
+        return self._database.execute(query, [table.name]).fetchone()
+
+    def adopt_rows(self, table: Table) -> None:
+        """Regard all present rows of a table as the sink's."""
+        if self.hashed(table) and (found := self._checksums(table)):
+            self.add_rows(table.name, int(found[0]) - int(found[1]))
+
+    def has_all_rows(self, table: Table) -> bool:
+        """Whether a table has exactly the rows that the sink has left in it, or none."""
+        found = self._checksums(table)
+        return found is not None and found[0] in (0, found[1])
 
     def has_all(self, table: Table, topic: str) -> bool:
         """Whether all columns and rows of a table come from a topic."""
         owned = self.get(table.name)
         names = owned.definition.names if owned and owned.topic == topic else []
-        return table.columns.keys() <= set(names) and self.has_all_rows(table.name)
+        return table.columns.keys() <= set(names) and self.has_all_rows(table)

@@ -31,7 +31,7 @@ from streambus_connect._sql.check import check_names, check_offsets, check_table
 from streambus_connect._sql.database import Database, Table, quoted
 from streambus_connect._sql.follower import WAIT, Follower, key_runs, migration_errors
 from streambus_connect._sql.migration import Migration
-from streambus_connect._sql.ownership import Ownership
+from streambus_connect._sql.ownership import Owned, Ownership, hashed_names
 from streambus_connect._sql.plan import Plan, comparable
 from streambus_connect._sql.routing import source_table, table_of
 from streambus_connect._sql.settings import SqlSettings, table_name
@@ -264,12 +264,14 @@ class SqlSink(TableSink):
             plan = Plan(self.settings, self._reader, table, run)
             self._follower.admit(database, plan, owned)
             with _misfits(topic, plan.table.name, batches):
-                writer, table = self._write_plan(database, topic, plan), plan.table
-            ownership.add_rows(name, writer.growth)
+                writer, table = self._write_plan(database, topic, plan, owned), plan.table
+            ownership.add_rows(name, writer.checksum)
             yield writer
         self._follower.constrain(database, table, owned)
 
-    def _write_plan(self, database: Database, topic: str, plan: Plan) -> Writer:
+    def _write_plan(
+        self, database: Database, topic: str, plan: Plan, owned: Owned | None = None
+    ) -> Writer:
         skips_triggers = plan.table.has_triggers and not self.settings.fires_triggers
         refusal = database.skip_triggers() if skips_triggers else None
         for each in [refusal] if refusal else () if self.follows_migrations else plan.obstacles():
@@ -283,7 +285,7 @@ class SqlSink(TableSink):
             plan.table,
             plan.key,
             triggers=self.settings.fires_triggers,
-            counts=self.follows_migrations,
+            hashed=hashed_names(plan.table, owned),
         )
         self._refuse_overwrite(topic, plan, writer)
         (writer.write_keyed if plan.key else writer.write_unkeyed)(plan.changes)
@@ -352,9 +354,10 @@ class SqlSink(TableSink):
         """Delete rows, without triggers and cascades."""
         with suppress(InvalidRecordError), self._whole(topic, at) as (database, table):
             rows = comparable(self.settings, table, rows, are_keys=are_keys)
-            writer = Writer(database, table, list(rows[0]))
+            ownership = Ownership(database, self._offsets)
+            writer = Writer(database, table, list(rows[0]), hashed=ownership.hashed(table))
             count = writer.delete_keys(rows) if are_keys else writer.delete_equal(rows)
-            Ownership(database, self._offsets).add_rows(table.name, -count)
+            ownership.add_rows(table.name, writer.checksum)
             return count
         return None
 

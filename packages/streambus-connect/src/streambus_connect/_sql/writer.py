@@ -14,6 +14,7 @@ from streambus_connect._rows.changes import Change, Effect, Row, merge, refuse, 
 from streambus_connect._rows.reader import MALFORMED, from_json
 from streambus_connect._sql.database import Column, Database, Table, quoted
 from streambus_connect._sql.literals import array_items, composite_fields
+from streambus_connect._sql.ownership import row_hash
 from streambus_connect._sql.values import checked_text
 from streambus_connect.errors import InvalidRecordError
 
@@ -28,7 +29,7 @@ class Writer:
     """Writes within the caller's transaction. ``t`` is the table, and ``s`` the given rows.
 
     Without triggers, its rows stay in the table, so those of inheriting tables are not its own.
-    With ``counts``, ``growth`` is the number of rows that it has inserted, less the deleted ones.
+    ``checksum`` sums the hashes of the ``hashed`` columns of its new rows, less those of the old.
     """
 
     def __init__(
@@ -38,10 +39,11 @@ class Writer:
         key: Sequence[str],
         *,
         triggers: bool = False,
-        counts: bool = False,
+        hashed: Sequence[str] = (),
     ) -> None:
         self._database, self._table, self._key = database, table, key
-        self._triggers, self._counts, self.growth = triggers, counts, 0
+        self._triggers, self._hashed, self.checksum = triggers, hashed, 0
+        self._keeps_hashes = set(hashed) <= set(key)  # in an update
         self.effects: list[Effect] = []
         self._stored = f"ONLY {table.name}" if table.is_parent and not triggers else table.name
         self._same_key = " AND ".join("t.{0} = s.{0}".format(quoted([each])) for each in key)
@@ -101,6 +103,17 @@ class Writer:
             raise InvalidRecordError(f"{column.name} has an invalid field: {error}") from error
         list(Writer(self._database, kind, ()).checked(rows))
 
+    def _run(self, statement: str, values: Sequence[object], sign: int, only: str = "true") -> int:
+        """Write rows, add or subtract the hashes of ``only`` some, and return the number of all."""
+        if not self._hashed:
+            return self._database.execute(statement, values).rowcount
+        query = f"""
+            WITH w AS ({statement} RETURNING CASE WHEN {only} THEN {row_hash(self._hashed)} END h)
+            SELECT count(*), coalesce(sum(h), 0) FROM w"""
+        [(count, checksum)] = self._database.execute(query, values)
+        self.checksum += sign * int(checksum)
+        return int(count)
+
     def _insert(self, names: Sequence[str], source: str) -> str:
         names = [each for each in names if not self._table.columns[each].is_generated]  # of the key
         columns = f"({quoted(names)})" if names else ""
@@ -111,11 +124,11 @@ class Writer:
         """Write changes without a key. A repeated snapshot still respects a primary key."""
         primary = self._table.primary_key
         keyed = Writer(
-            self._database, self._table, primary, triggers=self._triggers, counts=self._counts
+            self._database, self._table, primary, triggers=self._triggers, hashed=self._hashed
         )
         for is_copy, run in groupby(changes, lambda each: each.op == "r"):
             (keyed.write_keyed if is_copy and primary else self._exchange)(list(run))
-        self.growth += keyed.growth
+        self.checksum += keyed.checksum
 
     def _exchange(self, changes: list[Change]) -> None:
         """Insert new rows, and delete one equal row for each old row."""
@@ -137,7 +150,7 @@ class Writer:
 
     def _append(self, rows: Iterable[Row]) -> None:
         for names, source, data in self.checked(rows):
-            self.growth += self._database.execute(self._insert(names, source), [data]).rowcount
+            self._run(self._insert(names, source), [data], 1)
 
     def delete_equal(self, rows: list[Row]) -> int:
         """Compare rows as text, because some types have no equality, and NULL must match."""
@@ -150,8 +163,7 @@ class Writer:
                     FROM (SELECT tableoid AS part, ctid AS id, {whole} FROM {table}) stored JOIN
                     (SELECT {whole}, count(*) AS copies FROM {source} GROUP BY 1) s USING (whole)
                 ) s WHERE s.is_old AND t.tableoid = s.part AND t.ctid = s.id"""
-            count += self._database.execute(statement, [data]).rowcount
-        self.growth -= count
+            count += self._run(statement, [data], -1)
         return count
 
     def delete_keys(self, keys: Iterable[Row]) -> int:
@@ -159,9 +171,12 @@ class Writer:
         count = 0
         for _, source, data in self.checked(keys):
             statement = f"DELETE FROM {self._stored} t USING {source} WHERE {self._same_key}"
-            count += self._database.execute(statement, [data]).rowcount
-        self.growth -= count
+            count += self._run(statement, [data], -1)
         return count
+
+    def delete_where(self, condition: str, values: Sequence[object]) -> None:
+        """Delete the rows that meet a condition with parameters."""
+        self._run(f"DELETE FROM {self._stored} t WHERE {condition}", values, -1)
 
     def delete_all(self) -> None:
         """Empty the table. Unlike TRUNCATE, this needs no other grant and blocks no reader."""
@@ -228,12 +243,12 @@ class Writer:
 
     def _try(self, effects: list[Effect]) -> list[tuple[Effect, str]]:
         """Write effects, except for those that conflict with another row."""
-        growth = self.growth
+        checksum = self.checksum
         try:
             with self._database.transaction():
                 self._apply(effects)
         except (UniqueViolation, ExclusionViolation) as error:
-            self.growth = growth
+            self.checksum = checksum
             if half := len(effects) // 2:
                 return self._try(effects[:half]) + self._try(effects[half:])
             return [(effects[0], str(error.diag.message_primary))]
@@ -247,7 +262,7 @@ class Writer:
                 self._upsert(names, source, data, inserts=not is_partial)
 
     def _upsert(self, names: Sequence[str], source: str, data: str, *, inserts: bool) -> None:
-        table, execute = self._table, self._database.execute
+        table = self._table
         stored = f"SELECT FROM {self._stored} t WHERE {self._same_key}"
         updated = []
         for name in (each for each in names if each not in self._key):
@@ -262,19 +277,26 @@ class Writer:
         indexes = table.indexes_on(self._key)
         is_immediate = bool(indexes) and all(each.is_immediate for each in indexes)
         is_immediate &= not table.has_rules  # even a skipped rule forbids ON CONFLICT
-        is_immediate &= table.is_plain or not self._counts  # others cannot return xmax
+        is_immediate &= table.is_plain or not self._hashed  # others cannot return xmax
+        is_immediate &= self._keeps_hashes
         insert = self._insert(names, source)
         if not (inserts and is_whole and is_immediate):
             if changed := ", ".join(f"{each} = s.{each}" for each in updated):
-                update = f"UPDATE {self._stored} t SET {changed} FROM {source}"
-                execute(f"{update} WHERE {self._same_key}", [data])
+                self._update(changed, source, data)
             insert += f" WHERE NOT EXISTS ({stored})"
         if is_immediate:
             changed = ", ".join(f"{each} = excluded.{each}" for each in updated)
             action = f"UPDATE SET {changed}" if changed else "NOTHING"
             insert += f" ON CONFLICT ({quoted(self._key)}) DO {action}"
-        if inserts and is_immediate and self._counts:  # an updated row keeps its lock in xmax
-            query = f"WITH w AS ({insert} RETURNING xmax) SELECT count(*) FROM w WHERE xmax = 0"
-            self.growth += self._database.value(query, data)
-        elif inserts:
-            self.growth += execute(insert, [data]).rowcount
+        if inserts:  # an updated row keeps its lock in xmax
+            self._run(insert, [data], 1, "t.xmax = 0" if is_immediate else "true")
+
+    def _update(self, assignments: str, source: str, data: str) -> None:
+        matches = f"{source} WHERE {self._same_key}"
+        statement = f"UPDATE {self._stored} t SET {assignments} FROM {matches}"
+        if self._keeps_hashes:
+            self._database.execute(statement, [data])
+            return
+        query = f"SELECT sum({row_hash(self._hashed)}) FROM {self._stored} t, {matches}"
+        self.checksum -= int(self._database.value(query, data) or 0)
+        self._run(statement, [data], 1)

@@ -10,4 +10,7 @@ One pass has five steps:
 
 A correct copy holds the row of step 2, or the result of one of those changes. Any other suspect is
 a difference. No step depends on the order of keys, or waits until a row stops changing.
+
+Without a key, a change cannot be attributed to one of several equal rows, so it can hide a wrong
+count. Such a table is equal only once each row has had a pass in which no equal row changed.
 """

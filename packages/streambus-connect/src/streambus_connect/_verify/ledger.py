@@ -24,6 +24,7 @@ _SCHEMA = """
     CREATE TABLE IF NOT EXISTS versions{0} (id, hashes, omitted);
     CREATE INDEX IF NOT EXISTS by_id{0} ON versions{0} (id);
     CREATE TABLE IF NOT EXISTS repairs{0} (id PRIMARY KEY, row, is_owned, part);
+    CREATE TABLE IF NOT EXISTS changing{0} (id PRIMARY KEY, passes);
     DELETE FROM chunks{0}; DELETE FROM versions{0}; DELETE FROM repairs{0};
 """
 _SUSPECTS = """
@@ -128,6 +129,13 @@ class Ledger:
         """Store a change, if it concerns a suspect. A delete has no hashes."""
         statement = "INSERT INTO versions{0} SELECT id, ?, ? FROM suspects{0} WHERE id = ?"
         self.execute(statement, hashes, " ".join(map(str, omitted)), identity)
+
+    def add_changing(self, identity: str, earlier_passes: int) -> bool:
+        """Note a change. Return whether it shows that a row has changed in every pass so far."""
+        statement = "UPDATE changing{0} SET passes = passes + 1 WHERE id = ? AND passes = ?"
+        if not earlier_passes:
+            statement = "INSERT OR IGNORE INTO changing{0} VALUES (?, ? + 1)"
+        return self.execute(statement, identity, earlier_passes).rowcount > 0
 
     def versions(self, identity: str) -> Iterator[Hashes | None]:
         """The stored changes of a suspect."""

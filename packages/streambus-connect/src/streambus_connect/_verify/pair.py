@@ -48,6 +48,8 @@ class Pair:
         starts: Where the topic ended at step 1.
         failure: Why the pass has ended for this pair.
         doubt: Why a suspect may be no difference.
+        uncounted_passes: How many passes in a row have found no difference, but had uncounted rows.
+        has_uncounted_rows: Whether a row without a key has changed in those passes and in this one.
     """
 
     def __init__(
@@ -60,6 +62,7 @@ class Pair:
         self.starts: dict[TopicPartition, int] = {}
         self.failure: Obstacle | None = None
         self.doubt: Obstacle | None = None
+        self.uncounted_passes, self.has_uncounted_rows = 0, False
         self._reader = RowReader(task.admin)
 
     @contextmanager
@@ -81,6 +84,9 @@ class Pair:
         self.starts = {where: each.stop for where, each in self.offsets().items()}
         self.copy = copy = self.sink.describe_copy(self.topic, self.table)
         self.ledger = Ledger(database, number, len(copy.columns))
+        self.has_uncounted_rows = False
+        if not self.uncounted_passes:
+            self.ledger.execute("DELETE FROM changing{0}")
         self.lacking = set() if copy.awaits_values else set(copy.absent)
         self.result.destination = copy.name
         names = dict.fromkeys((*self.table.columns, *self.table.excluded))
@@ -123,7 +129,7 @@ class Pair:
     def judge(self, siblings: list[Pair], keys_max: int) -> None:
         """Keep only the suspects that no change explains, and count them in the result."""
         ledger, copy = self.ledger, self.copy
-        if not ledger.find_suspects():
+        if not ledger.find_suspects() and (copy.key or not copy.columns):
             return
         for each in siblings:
             ledger.dismiss_rows_of(each.ledger)
@@ -134,6 +140,8 @@ class Pair:
         ends = {where: each.stop for where, each in self.offsets().items()}
         for version in self.versions_between(self.starts, ends):
             ledger.add_version(version.identity, version.hashes, version.omitted)
+            if not copy.key and ledger.add_changing(version.identity, self.uncounted_passes):
+                self.has_uncounted_rows = True
         has_changed = False
         for suspect in (each for chunk in ledger.suspects() for each in chunk):
             evidence = Evidence(suspect)

@@ -83,7 +83,7 @@ class Passes:
                 self._repair([each for each in self._pairs if each.result.reason == "rows"])
 
     def _compare(self, pairs: list[Pair]) -> None:
-        """Repeat the pass for tables that were altered meanwhile."""
+        """Repeat the pass for tables whose migrations or changes have prevented a result."""
         for _ in range(_PASSES_MAX):
             if pairs:
                 self._pass(pairs)
@@ -108,9 +108,8 @@ class Passes:
             result = pair.result
             if result.reason in (None, "rows"):
                 result.repaired = max(count - _differences(result), 0)
-                pair.sink.on_repaired(
-                    pair.copy, result.extra + result.duplicate + result.ignored_rows
-                )
+                if not (result.extra or result.duplicate or result.ignored_rows):
+                    pair.sink.on_repaired(pair.copy)
             if result.reason == "rows":
                 result.reason, result.problem, result.remedy = self._unrepaired(
                     pair, refusals[pair]
@@ -125,8 +124,8 @@ class Passes:
         problem = f"{pair.copy.name} has rows that may belong to another writer"
         return Obstacle("others", problem, f"{remedy}; otherwise pass --ignore-extra")
 
-    def _command(self, pair: Pair) -> str:
-        words = [pair.task.connector.name, "--table", pair.table.name, "--repair"]
+    def _command(self, pair: Pair, *options: str) -> str:
+        words = [pair.task.connector.name, "--table", pair.table.name, "--repair", *options]
         return f"`streambus connect verify FILE {shlex.join(words)}`"
 
     def _pass(self, pairs: list[Pair]) -> None:
@@ -209,13 +208,20 @@ class Passes:
 
     def _conclude(self, pair: Pair) -> None:
         result, obstacle = pair.result, pair.failure
+        passes, pair.uncounted_passes = pair.uncounted_passes, 0
         if obstacle:
             pair.result = result = Result(
                 source=result.source, table=result.table, sink=result.sink
             )
         elif not (obstacle := self._difference(pair)):
-            result.result = "equal"
-            return
+            if not pair.has_uncounted_rows:
+                result.result = "equal"
+                return
+            problem = f"{result.table} has no key, and equal rows changed during each comparison"
+            obstacle = pair.doubt or Obstacle(
+                "changes", problem, f"{AGAIN} while the table is idle"
+            )
+            pair.uncounted_passes = 0 if pair.doubt else passes + 1
         elif pair.doubt and (obstacle.reason == "rows" or pair.doubt.reason != "paused"):
             obstacle = pair.doubt
         elif obstacle.reason != "shared":
@@ -224,6 +230,14 @@ class Passes:
 
     def _difference(self, pair: Pair) -> Obstacle | None:
         copy, result, repair = pair.copy, pair.result, f"run {self._command(pair)}"
+        markers = self._markers.by_topic.get(pair.topic, [])
+        keeps_rows = any(each.keeps_rows for each in markers) and not pair.sink.follows_migrations
+        if pair.ignores_extra or (keeps_rows and result.extra):
+            repair = f"run {self._command(pair, '--ignore-extra')}"
+            if result.extra:
+                repair += (
+                    ", which keeps truncated or detached rows; omit --ignore-extra to remove them"
+                )
         if pair.lacking or (not copy.columns and (result.rows or copy.exists)):
             snapshot = snapshot_remedy(self._task.connector.name, [pair.table.name])
             remedy = snapshot if copy.awaits_values else f"create it, and {repair}"

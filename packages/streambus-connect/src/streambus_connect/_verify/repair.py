@@ -67,7 +67,6 @@ class Repair:
     def _find_owned(self) -> None:
         pair, own = self._pair, "UPDATE repairs{0} SET is_owned = 1 WHERE id IN "
         self._execute(f"INSERT OR IGNORE INTO repairs{{0}} (id) {_SURPLUS} AND expected_count = 0")
-        # A sink may also infer this from its row count, which a missing row would mislead.
         if pair.sink.settings.exclusive and pair.sink.facts(pair.topic).is_exclusive:
             self._execute(f"{own} ({_SURPLUS})")
             return
