@@ -6,7 +6,8 @@ import time
 
 import pytest
 
-from streambus_client import TopicPartition
+from streambus_client import Retry, TopicPartition
+from streambus_connect._runtime import record_sink
 from streambus_connect._runtime.progress import group_offsets
 from tests.connect.commands import paste
 from tests.connect.endpoint import Endpoint
@@ -117,7 +118,7 @@ def test_failing_record_blocks_only_its_key(pipeline, endpoint, start):
 def test_refused_record_is_named_until_attempts_skip_it(pipeline, endpoint, start, workers):
     endpoint.respond = lambda request: 409 if request.body == b"2" else 200
     pipeline.produce("t", numbers(12), numbers(3) * 4)
-    running = start(workers=workers, dead_letters="dead")
+    running = start(workers=workers, dead_letters="dead", attempts="unlimited")
     [state] = running.wait(lambda: running.status.tables)
     assert (state.reason, running.status.is_healthy) == ("record_refused", False)
     assert "offset 2 of t[0]" in state.problem
@@ -128,6 +129,23 @@ def test_refused_record_is_named_until_attempts_skip_it(pipeline, endpoint, star
     sent = [int(each.body) for each in endpoint.requests[before:]]
     assert [each for each in sent if each % 3 == 2] == [2, 2, 5, 8, 11]
     assert (pipeline.values("dead", 1), len(endpoint.accepted())) == ([b"2"], 11)
+
+
+@pytest.mark.parametrize(("status", "attempts"), [(409, 10), (500, 40)])
+def test_refused_record_is_skipped_by_default_only_into_dead_letters(
+    pipeline, endpoint, start, monkeypatch, status, attempts
+):
+    monkeypatch.setattr(record_sink, "_BACKOFF", Retry(wait_ms=1, wait_ms_max=1))
+    endpoint.respond = lambda request: status if request.body == b"0" else 200
+    pipeline.produce("t", numbers(3))
+    for settings in ({}, {"dead_letters": "dead", "attempts": "unlimited"}):
+        running = start(**settings)
+        running.wait(lambda: len(endpoint.requests) > attempts)
+        running.stop()
+        assert not endpoint.accepted()
+        endpoint.requests.clear()
+    start(dead_letters="dead").wait(lambda: endpoint.accepted() == [b"1", b"2"])
+    assert (pipeline.values("dead", 1), len(endpoint.requests)) == ([b"0"], attempts + 2)
 
 
 @pytest.mark.parametrize(("responses", "lost"), [([503, None, 401], 0), ([500] * 12, 10)])

@@ -36,6 +36,10 @@ if TYPE_CHECKING:
 _Status = Annotated[int, Meta(ge=400, le=599)]
 _OUTAGE_STATUSES = (401, 405, 407, 408, 429, 502, 503, 504)
 """They describe the server or the sink's settings, and not a record."""
+_ATTEMPTS, _AMBIGUOUS_ATTEMPTS = 10, 40
+"""The defaults, which last about half a minute and five minutes."""
+_AMBIGUOUS_STATUSES = (403, 404, 410, *range(500, 600))
+"""A receiver also gives them to every record during a deployment, or without its database."""
 _RESPONSE_BYTES_MAX = 64 * 1024
 _QUOTED_BYTES_MAX = 500
 """A longer response is not quoted in errors, because a cut could leave part of a secret."""
@@ -60,7 +64,7 @@ class HttpSettings:
     ca_file: str | None = None
     delivered_statuses: tuple[_Status, ...] = ()
     invalid_statuses: tuple[_Status, ...] = (400, 413, 422)
-    attempts: Annotated[int, Meta(ge=1)] | None = None
+    attempts: Annotated[int, Meta(ge=1)] | Literal["unlimited"] | None = None
 
     def __post_init__(self) -> None:
         url = urllib3.util.Url()
@@ -238,7 +242,9 @@ class HttpSink(RecordSink):
                 raise RetryAfter(min(wait_s, _RETRY_AFTER_S_MAX)) from OutageError(problem)
         if response.status < 400 or response.status in _OUTAGE_STATUSES:
             raise OutageError(problem)
-        raise RefusalError(problem, settings.attempts)
+        default = _AMBIGUOUS_ATTEMPTS if response.status in _AMBIGUOUS_STATUSES else _ATTEMPTS
+        attempts = None if settings.attempts == "unlimited" else settings.attempts or default
+        raise RefusalError(problem, attempts, needs_dead_letters=settings.attempts is None)
 
     def check_settings(self) -> None:
         """Load the CAs."""

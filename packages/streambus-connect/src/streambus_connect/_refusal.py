@@ -10,8 +10,9 @@ class RefusalError(OutageError):
 
     Attributes:
         attempts: After how many refusals the record counts as invalid; None for no limit.
+        needs_dead_letters: Whether that limit applies only if the sink has a dead letter topic.
     """
 
-    def __init__(self, problem: str, attempts: int | None) -> None:
+    def __init__(self, problem: str, attempts: int | None, *, needs_dead_letters: bool) -> None:
         super().__init__(problem)
-        self.attempts = attempts
+        self.attempts, self.needs_dead_letters = attempts, needs_dead_letters

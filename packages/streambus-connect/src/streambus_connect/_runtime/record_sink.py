@@ -170,7 +170,9 @@ class _Attempt:
     def _refused_state(self, topic: str, refusal: RefusalError) -> TableState:
         problem = f"a record is refused repeatedly, and later ones may wait for it: {refusal}"
         if refusal.attempts is None:
-            remedy = "fix the receiver, or set dead_letters and attempts"
+            remedy = "fix the receiver, or set dead_letters and limit attempts"
+        elif self._options.dead_letters is None:
+            remedy = "fix the receiver, or set dead_letters to continue without the record"
         elif self._task.refusals[topic] >= _GIVEN_UP_MAX:
             remedy = "fix the receiver, or add the status to invalid_statuses"
         else:
@@ -249,6 +251,8 @@ class _Attempt:
             with failure_points("handle"):
                 self._sink.handle(record)
         except RefusalError as error:
+            if error.needs_dead_letters and self._options.dead_letters is None:
+                raise  # an invalid record would stop the sink
             with self._lock:
                 count = self._failures.get(record[:3], _Failures(0)).refusals + 1
                 is_outage = self._task.refusals[record.topic] >= _GIVEN_UP_MAX
