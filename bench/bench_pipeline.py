@@ -115,6 +115,7 @@ def main(arguments: list[str]) -> int:
     parser.add_argument("--rows", type=int, default=100_000, help="changes in each turn")
     parser.add_argument("--partitions", type=int, default=3, help="partitions of the topic")
     parser.add_argument("--strict", action="store_true", help="exit 1 if a floor is missed")
+    parser.add_argument("--record", action="store_true", help="save the results for the docs")
     options = parser.parse_args(arguments)
     settings = {"rows": options.rows, "repeats": options.repeats, "partitions": options.partitions}
     report = Report("pipeline", title="A pipeline across releases", options=settings)
@@ -136,4 +137,4 @@ def main(arguments: list[str]) -> int:
         }
         what, unit, floor = " + ".join(parts), "changes/CPU s", ratio_at_least(0.85)
         report.add(compare(what, rates, unit, ours="now", baseline="earlier release", target=floor))
-    return report.finish(save=False, strict=options.strict)
+    return report.finish(save=options.record, strict=options.strict)

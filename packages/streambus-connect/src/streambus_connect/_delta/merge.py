@@ -81,11 +81,11 @@ def reduce_changes(
         if len(keys) > 1:
             raise InvalidRecordError("the key columns have changed")
         key = min(keys, default=())
-    written = [(each.origin, each.row) for each in changes if each.row is not None]
+    written = ((each.origin, each.row) for each in changes if each.row is not None)
     if not key:
         reason = 'the change has no key; name unique columns, as in key = ["id"]'
         refuse({each.origin: reason for each in changes if each.op not in ("c", "r")})
-        return to_tables([written], list, schema, rules)[1][0], []
+        return to_tables([list(written)], list, schema, rules)[1][0], []
     effects, rules = merge(changes, key), replace(rules, key=key)
     schema = [_key_field(each, rules) if each.name in key else each for each in schema]
     schema = [each.with_nullable(True) for each in schema]  # a delete has only its key
@@ -95,7 +95,7 @@ def reduce_changes(
         )
     except InvalidRecordError as error:
         if error.records:  # the value may stem from a key's earlier change
-            to_tables([written], list, schema, rules)
+            to_tables([list(written)], list, schema, rules)
         raise
     if any(name.startswith("__delta_rs_") for name in rows.column_names[len(schema) :]):
         raise InvalidRecordError("the library reserves names that begin with __delta_rs_")
@@ -144,6 +144,8 @@ def merge_into(
             matches.append(f"t.{column} = s.k{index}")
         if is_generated(rows.field(index)):
             continue  # the library computes it again if it is null
+        if not rows[index].null_count:
+            continue  # an omitted value would be null
         if any(keeps := [not (each.deletes or name in (each.row or ())) for each in effects]):
             source[f"keeps{index}"] = pa.array(keeps)
             updated[column] = f"CASE WHEN s.keeps{index} THEN t.{column} ELSE s.c{index} END"

@@ -18,6 +18,7 @@ import pyarrow as pa
 
 from streambus_client.inputs.numbers import DOUBLE_DIGITS, prints_as
 from streambus_connect._rows.changes import to_json
+from streambus_connect._rows.reader import exact_doubles
 from streambus_connect.errors import ConfigError
 
 NATIVE = {pa.string(): str, pa.bool_(): bool, pa.int64(): int}
@@ -178,6 +179,8 @@ def scalar_array(values: list[Any], classes: set[type], kind: Any) -> Any:
     if classes <= {native}:
         return pa.array(values, kind)
     _require(classes <= {int, Decimal, str})
+    if kind == pa.float64() and (numbers := exact_doubles(values)):
+        return pa.array(numbers, kind)
     convert: Any
     if native is int:
         convert = _integer

@@ -56,22 +56,23 @@ _METADATA: dict[str, tuple[Any, Callable[[Record], object]]] = {
 
 def chunks_of(batches: list[RecordColumns]) -> list[list[RecordColumns]]:
     """Group batches, since decoded rows are large and each call to Arrow has a fixed cost."""
-    chunks: dict[int, list[RecordColumns]] = {}
-    filled, pending = 0.0, batches[::-1]
+    chunks: list[list[RecordColumns]] = []
+    count, filled_bytes, pending = _CHUNK_RECORDS, 0, batches[::-1]
     while pending:
-        values = (batch := pending.pop()).values
-        size_bytes = (
-            len(values[0] or b"") if len(values) == 1 else sum(map(len, filter(None, values)))
-        )
-        share = max(len(values) / _CHUNK_RECORDS, size_bytes / _CHUNK_BYTES)
-        if share > 1 and (half := len(values) // 2):
+        length = len(values := (batch := pending.pop()).values)
+        size_bytes = len(values[0] or b"") if length == 1 else sum(map(len, filter(None, values)))
+        if (length > _CHUNK_RECORDS or size_bytes > _CHUNK_BYTES) and (half := length // 2):
             for part in (slice(half, None), slice(half)):
                 columns: list[Any] = [each and each[part] for each in batch[2:]]
                 pending.append(RecordColumns(*batch[:2], *columns))
-        else:
-            chunks.setdefault(int(filled), []).append(batch)
-            filled += share
-    return list(chunks.values())
+            continue
+        if count >= _CHUNK_RECORDS or filled_bytes >= _CHUNK_BYTES:
+            chunks.append([])
+            count = filled_bytes = 0
+        chunks[-1].append(batch)
+        count += length
+        filled_bytes += size_bytes
+    return chunks
 
 
 class LakeSink(Sink):

@@ -28,6 +28,7 @@ _BYTES = _TEXT.encode()
 _BASE64 = b64encode(_BYTES).decode()
 _UUID = str(UUID(bytes=md5(_BYTES, usedforsecurity=False).digest(), version=3))
 _TEXT_FORMS = {_TEXT, _BASE64, _BYTES.hex(), to_json({_TEXT: _TEXT}).decode()}
+_TEXT_LENGTHS = set(map(len, _TEXT_FORMS))
 _OTHER_FORMS = ([_TEXT], [_BASE64], [_UUID], list(_BYTES), {_TEXT: _TEXT})
 _NEEDS_FULL = "the source table needs REPLICA IDENTITY FULL"
 
@@ -81,7 +82,7 @@ def placeholders(row: Row) -> list[str]:
     for value in row.values():  # most rows have none, and this loop is the fastest proof
         kind = type(value)
         if (
-            value in _TEXT_FORMS
+            len(value) in _TEXT_LENGTHS and value in _TEXT_FORMS  # a long text is slow to hash
             if kind is str
             else (kind is list or kind is dict) and value in _OTHER_FORMS
         ):
@@ -98,26 +99,38 @@ def change_of(origin: Origin, key: Any, value: Any, *, envelopes: bool) -> Chang
     """Interpret a decoded record, or raise `ValueError`."""
     if value is None:
         return Change(origin, key, None)
-    op, before, row = "", None, value
-    if envelopes:
-        if not is_envelope(value):
-            raise ValueError("the value is not a Debezium envelope, which the mode cdc needs")
-        op, before, row = value["op"], value.get("before"), value.get("after")
-        if op not in ("c", "r", "u", "d"):
-            raise ValueError(f"the operation {op!r:.20} is not supported")
-        before = before if isinstance(before, dict) else None
-        if op == "d":
-            return Change(origin, key, None, before, op)
+    if not envelopes:
+        change = _written(origin, "", None, value, None)
+    elif is_envelope(value):
+        change = envelope_change(origin, *map(value.get, ("op", "before", "after", "unchanged")))
+    else:
+        raise ValueError("the value is not a Debezium envelope, which the mode cdc needs")
+    change.key = key
+    return change
+
+
+def envelope_change(origin: Origin, op: Any, before: Any, after: Any, unchanged: Any) -> Change:
+    """Interpret the members of an envelope, or raise `ValueError`."""
+    if op not in ("c", "r", "u", "d"):
+        raise ValueError(f"the operation {op!r:.20} is not supported")
+    before = before if type(before) is dict else None
+    if op == "d":
+        return Change(origin, None, None, before, op)
+    return _written(origin, op, before, after, unchanged)
+
+
+def _written(origin: Origin, op: str, before: Row | None, row: Any, listed: Any) -> Change:
     if not isinstance(row, dict):
         raise ValueError("the row is not a JSON object")
-    unchanged = [] if op == "r" else placeholders(row)
-    if unchanged and envelopes and isinstance(listed := value.get("unchanged"), list):
+    if op == "r" or not (unchanged := placeholders(row)):
+        return Change(origin, None, row, before, op)
+    if isinstance(listed, list):
         unchanged = [name for name in unchanged if name in listed]  # the others are real values
     for name in unchanged:
         if op == "c":
             raise ValueError(f"the new row lacks the value of {name}; {_NEEDS_FULL}")
         del row[name]
-    return Change(origin, key, row, before, op, bool(unchanged))
+    return Change(origin, None, row, before, op, bool(unchanged))
 
 
 def key_of(change: Change, columns: Sequence[str]) -> Row:
@@ -167,7 +180,7 @@ def merge(
         if row is None or (last and last.row is None and is_partial):
             effects[identity] = Effect(origin, key, True, None)
         elif last is None:
-            row = row if change.key is None else row | key
+            row = row if change.key is None or key.items() <= row.items() else row | key
             effects[identity] = Effect(origin, key, False, row, is_partial)
         else:
             row = (last.row or {}) | row | key

@@ -5,14 +5,23 @@ from __future__ import annotations
 from contextlib import suppress
 from decimal import Decimal
 from functools import cache, lru_cache
-from typing import TYPE_CHECKING, Any, TypedDict
+from itertools import compress
+from typing import TYPE_CHECKING, Any
 from urllib.parse import quote
 
 import msgspec
 
 from streambus_client import decode_payloads
 from streambus_client.errors import SchemaNotFoundError
-from streambus_connect._rows.changes import Change, Origin, Row, change_of, refuse, to_json
+from streambus_connect._rows.changes import (
+    Change,
+    Origin,
+    Row,
+    change_of,
+    envelope_change,
+    refuse,
+    to_json,
+)
 from streambus_connect._rows.schemas import (
     Convert,
     avro_converter,
@@ -34,14 +43,15 @@ _members = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
 _INLINE = {"schema", "payload"}
 
 
-class _Envelope(TypedDict, total=False):
-    op: Any
+class _Envelope(msgspec.Struct, gc=False):
+    op: str
     before: Any
-    after: Any
-    unchanged: Any
+    after: Any = None
+    unchanged: Any = None
 
 
 _envelope = msgspec.json.Decoder(_Envelope, float_hook=Decimal).decode
+_doubles = msgspec.json.Decoder(list[float | None]).decode
 
 
 @lru_cache(maxsize=1024)
@@ -65,9 +75,27 @@ def _parse(payload: bytes) -> Any:
     return from_json(payload)
 
 
-def _parse_envelope(payload: bytes) -> Any:
-    """Skip the metadata, which is most of a plain envelope."""
-    return _envelope(payload) if payload.startswith(b'{"before":') else _parse(payload)
+def _plain_changes(origins: list[Origin], payloads: list[bytes | None]) -> list[Change] | None:
+    """Decode envelopes without their metadata, which is most of them; None unless all are plain."""
+    changes = []
+    try:
+        for origin, payload in zip(origins, payloads, strict=True):
+            if payload is None:
+                changes.append(Change(origin, None, None))
+            else:
+                x = _envelope(payload)
+                changes.append(envelope_change(origin, x.op, x.before, x.after, x.unchanged))
+    except (*MALFORMED, msgspec.DecodeError):
+        return None
+    return changes
+
+
+def exact_doubles(values: list[Any]) -> list[float | None] | None:
+    """Convert decoded numbers at once; None unless each double prints as its number."""
+    with suppress(*MALFORMED, msgspec.DecodeError):
+        if to_json(numbers := _doubles(text := to_json(values))) == text:
+            return numbers
+    return None
 
 
 def _parse_key(payload: bytes) -> Any:
@@ -123,28 +151,45 @@ class RowReader:
         """
         keys = [payload for each in batches for payload in each.keys]
         origins, payloads = origins_of(batches), [one for each in batches for one in each.values]
-        values = self._decode("value", origins, payloads, _parse_envelope if envelopes else _parse)
-        changes, keyed, invalid = [], [], {}
-        for origin, raw, value in zip(origins, keys, values, strict=True):
-            if envelopes and value is None and raw is None:
-                continue
-            try:
-                change = change_of(origin, None, value, envelopes=envelopes)
-            except ValueError as error:
-                invalid[origin] = str(error)
-                continue
-            changes.append(change)
-            row, before = change.row or {}, change.before
-            if key is None or None in map(row.get, key) or (before and _differ(before, row, key)):
-                keyed.append((change, raw))
-        refuse(invalid)
-        origins, keys = [change.origin for change, _ in keyed], [raw for _, raw in keyed]
-        decoded = self._decode("key", origins, keys, _parse_key)
-        for (change, _), value in zip(keyed, decoded, strict=True):
+        changes = _plain_changes(origins, payloads) if envelopes else None
+        changes = changes or self._changes(origins, payloads, envelopes=envelopes)
+        if envelopes and None in keys:
+            wanted = [bool(x.op) or raw is not None for x, raw in zip(changes, keys, strict=True)]
+            changes, keys = list(compress(changes, wanted)), list(compress(keys, wanted))
+        keyed = changes
+        if key is not None:
+            wanted = [
+                None in map((x.row or {}).get, key)
+                or bool(x.before and _differ(x.before, x.row or {}, key))
+                for x in changes
+            ]
+            keyed, keys = list(compress(changes, wanted)), list(compress(keys, wanted))
+        decoded, names = (
+            self._decode("key", [x.origin for x in keyed], keys, _parse_key),
+            set(key or ()),
+        )
+        for change, value in zip(keyed, decoded, strict=True):
             change.key = value
-            if change.row and isinstance(value, dict) and value.keys() >= set(key or ()):
+            if (
+                change.before is not None
+                and change.row
+                and type(value) is dict
+                and value.keys() >= names
+            ):
                 # An update keeps its record key. Outside the replica identity, `before` has zeros.
                 change.before = None
+        return changes
+
+    def _changes(
+        self, origins: list[Origin], payloads: list[bytes | None], *, envelopes: bool
+    ) -> list[Change]:
+        values, changes, invalid = self._decode("value", origins, payloads, _parse), [], {}
+        for origin, value in zip(origins, values, strict=True):
+            try:
+                changes.append(change_of(origin, None, value, envelopes=envelopes))
+            except ValueError as error:
+                invalid[origin] = str(error)
+        refuse(invalid)
         return changes
 
     def first_key(self, batches: Sequence[RecordColumns]) -> Any:

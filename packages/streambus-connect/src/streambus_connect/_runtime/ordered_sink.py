@@ -177,7 +177,7 @@ class OrderedAttempt(Attempt):
     def _wanted(self, batches: list[RecordColumns]) -> list[RecordColumns]:
         batches, skipped = super()._wanted(batches), set()
         replays: dict[str, list[Record]] = {}
-        for batch in batches:
+        for batch in (each for each in batches if each.headers):
             if any(x == "streambus.replay.group" for y in batch.headers or () for x, _ in y):
                 found = (x for x in batch.records() if original_timestamp_ms(x) is not None)
                 replays.setdefault(batch.topic, []).extend(found)

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 from streambus_connect._plugin import Finding
 from streambus_connect._rows.changes import Change, Origin, Row, is_envelope, key_of, refuse
 from streambus_connect._rows.offsets import OFFSETS_COLUMNS
-from streambus_connect._rows.reader import MALFORMED, RowReader, origins_of
+from streambus_connect._rows.reader import MALFORMED, RowReader, exact_doubles, origins_of
 from streambus_connect._sql.database import Table, quoted
 from streambus_connect._sql.settings import NAME_BYTES_MAX, SqlSettings
 from streambus_connect._sql.values import UNCONVERTED, converter, likely_type, wide_type
@@ -191,6 +191,9 @@ class Plan:
             for _, row in rows:
                 row.pop(name, None)
         elif convert := converter(column):
+            is_double = column.base == "float8" and not column.delimiter
+            if is_double and exact_doubles([row.get(name) for _, row in rows]):
+                return {}
             as_is = None if column.delimiter else UNCONVERTED.get(column.base)
             for origin, row in rows:
                 if (value := row.get(name)) is not None and type(value) is not as_is:
