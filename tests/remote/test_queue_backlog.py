@@ -6,7 +6,7 @@ from contextlib import suppress
 import pytest
 
 from streambus_broker.config.scoped import GroupSettings
-from streambus_broker.queues import scanner
+from streambus_broker.queues import scanner, service
 from streambus_broker.queues.reclaim import relock
 from streambus_broker.queues.state import QueueState
 from streambus_client import AsyncProducer, AsyncQueueConsumer
@@ -15,8 +15,8 @@ from tests.links.sites import AbortError
 from tests.queues.raw import RENEW, offsets, simulate
 from tests.queues.test_health import findings
 from tests.queues.test_listing import client, listed
-from tests.remote.support import SETTINGS, brokers, logs, until
-from tests.remote.test_queues import offload, send, take, tiered
+from tests.remote.support import SETTINGS, brokers, logs, start_tiering, until
+from tests.remote.test_queues import offload, restart_without_store, send, take, tiered
 
 DOWN, HUNG, SLOW = {"failing": 1}, {"answers_s": 60}, {"answers_s": 2}
 
@@ -120,6 +120,33 @@ def test_a_backlog_that_cannot_be_passed_is_reported(reason, fault, monkeypatch)
 
     monkeypatch.setattr(scanner, "_PASSED_MAX", 4 if reason == "size" else 5)
     simulate(scenario, brokers=1, **SETTINGS)
+
+
+@pytest.mark.parametrize(("keys_max", "passing"), [(4000, [4001]), (2500, [])])
+def test_other_keys_pass_the_ordered_backlog_of_stopped_workers(keys_max, passing, monkeypatch):
+    async def scenario(world):
+        await world.create(order="key")
+        await world.send(4000, key=lambda number: b"%d" % number)
+        await start_tiering(world.cluster)
+        await world.admin.alter_topic("jobs", config={"local_retention_bytes": 0})
+        await until(lambda: logs(world.cluster, "jobs")[0].local_start_offset == 4000)
+        await world.admin.alter_topic("jobs", config={"local_retention_bytes": 10**7})
+        member = await restart_without_store(world, DOWN)
+        await world.send(2, key=lambda number: (b"3999", b"other")[number])
+        jobs = await member.fetch(wait_ms=1000)
+        assert offsets(jobs) == passing
+        await member.ack(jobs)
+        repair_store(world)
+        done = []
+        async with asyncio.timeout(60):
+            while 4000 not in done:
+                await member.ack(jobs := await member.fetch(1000, 1000))
+                assert 3999 in done or 4000 not in offsets(jobs)
+                done += offsets(jobs)
+        assert sorted(done + passing) == list(range(4002))
+
+    monkeypatch.setattr(service, "_KEYED_BACKLOG_MAX", keys_max)
+    simulate(scenario, brokers=1, **SETTINGS | {"tier_local_delay_ms": 3000})
 
 
 @tiered

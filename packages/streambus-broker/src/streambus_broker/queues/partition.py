@@ -93,7 +93,7 @@ class SharePartition:
         self._leadership = replica.leading, log.setbacks
         self._reader = BatchReader(node.store, log, context.cache)
         self._settings = node.state.scoped_settings.of_group(group)
-        self._is_awake = False
+        self._is_awake = self._stores_keys = False
         self._timer: tuple[float, asyncio.TimerHandle] | None = None
         self._new_records: DelayedFetch | None = None
         self._oldest = -1, -1  # the first unfinished offset, and its timestamp
@@ -230,6 +230,24 @@ class SharePartition:
         is_supported = self._node.state.cluster.level >= Feature.QUEUE_KEYS.level
         if self.state.settings.order == "key" and is_supported and self._node.is_tiered(self._log):
             self.state.table.store_keys()
+            self._stores_keys = True
+
+    @property
+    def keyed_backlog(self) -> int:
+        """The available and blocked records whose keys are stored with the state."""
+        return self.state.available + self.state.table.counts[BLOCKED] if self._stores_keys else 0
+
+    def read_keys_ahead(self, count_max: int) -> int:
+        """Have an ordered queue read uploaded records while they are local; return how many.
+
+        A local job can pass only those remote jobs whose keys are known.
+        """
+        log, cursor, count = self._log, self.state.cursor, 0
+        is_local = log.local_start_offset <= cursor
+        if self._stores_keys and log.remote and is_local and not self._scanner.limit:
+            count = max(0, min(log.remote.end_offset - cursor, count_max))
+        self._scanner.scan_to = cursor + count
+        return count
 
     def _start_offset(self, now_ms: int) -> int:
         reset, leading = self.state.settings.auto_offset_reset, self._replica.leading

@@ -100,6 +100,7 @@ class LogScanner:
 
     Attributes:
         remote_error: The last failure of a remote read since records were last acquired.
+        scan_to: `scan` reads the local records before this offset even if enough are available.
     """
 
     def __init__(
@@ -111,6 +112,7 @@ class LogScanner:
         on_download: Callable[[object], None],
     ) -> None:
         self.remote_error: RemoteReadError | None = None
+        self.scan_to = 0
         self._on_download = on_download
         self._context = context
         self._log = log
@@ -186,7 +188,8 @@ class LogScanner:
             wanted += sum(state.table.count_before(local_start, each) for each in (AVAILABLE, NEW))
         while state.cursor < end and not self.limit:
             # Due records do not count, because an unread record may be due even earlier.
-            if (counts[NEW] if counts[DELAYED] else state.available_to_all) >= wanted:
+            has_enough = (counts[NEW] if counts[DELAYED] else state.available_to_all) >= wanted
+            if has_enough and not local_start <= state.cursor < self.scan_to:
                 break
             try:
                 batch = self._reader.batch_from(state.cursor, end)

@@ -64,6 +64,8 @@ if TYPE_CHECKING:
 _CHECK_S = 1.0
 _LOOK_AHEAD_S_MAX = 0.003
 """The time in each check for reading the backlogs of all partitions."""
+_KEYED_BACKLOG_MAX = 500_000
+"""The ordered queues of a broker read keys ahead until they track this many unstarted jobs."""
 _LOAD_WAIT_S = 2.0
 _SESSIONS_MAX = 100
 """The limit for one connection."""
@@ -372,7 +374,9 @@ class QueueService:
 
     async def _check(self) -> None:
         left_s, steady_s, served = _LOOK_AHEAD_S_MAX, self._node.steady_s, 0
+        keys_left = _KEYED_BACKLOG_MAX - sum(each.keyed_backlog for each in self._ready())
         for count, partition in enumerate(self._ready(), 1):
+            keys_left -= partition.read_keys_ahead(keys_left)
             partition.check()
             if left_s > 0:
                 began_s = steady_s()
