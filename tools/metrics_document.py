@@ -27,7 +27,9 @@ These metrics appear in addition:
 
 | Metric | Meaning |
 |---|---|
-| `streambus_backup_age_seconds` | Age of the newest restore point; alert above 60. |
+| `streambus_backup_age_seconds` | Age of the newest restore point that lacks no history; \
+alert above 60. |
+| `streambus_backup_partial_age_seconds` | Age of the newest restore point, if it lacks history. |
 | `streambus_backup_exact_age_seconds` | Age of the newest exact restore point, \
 or of the first if none is exact; alert above 60. |
 | `streambus_backup_verified_age_seconds` | Age of the newest verified restore point. |

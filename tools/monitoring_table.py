@@ -423,12 +423,15 @@ TABLE = (
     Panel(
         CLUSTER, "Age of the backup", "s",
         (("max by (job) (streambus_backup_age_seconds)", "saved"),
+         ("max by (job) (streambus_backup_partial_age_seconds)", "partial"),
          ("max by (job) (streambus_backup_exact_age_seconds)", "exact"),
          ("max by (job) (streambus_backup_verified_age_seconds)", "verified"),
          ("max by (job) (streambus_backup_restored_age_seconds)", "restored")),
         (
             AlertRule(
-                "StreambusBackupBehind", "max by (job) (streambus_backup_age_seconds) > 60",
+                "StreambusBackupBehind",
+                "max by (job) (streambus_backup_age_seconds"
+                " or streambus_backup_partial_age_seconds) > 60",
                 "5m", True, "The backup of {{ $labels.job }} is {{ $value }} seconds behind.",
                 "Run streambus backup status. Raise the throttle, or bring missing brokers back.",
             ),

@@ -248,7 +248,7 @@ groups:
           summary: "Link {{ $labels.link }} has stopped copying {{ $value }} topic(s)."
           description: "streambus link status says why, and what to do."
       - alert: StreambusBackupBehind
-        expr: "max by (job) (streambus_backup_age_seconds) > 60"
+        expr: "max by (job) (streambus_backup_age_seconds or streambus_backup_partial_age_seconds) > 60"
         for: 5m
         labels: {severity: critical}
         annotations:

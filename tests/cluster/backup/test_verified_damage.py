@@ -73,3 +73,24 @@ def test_the_repository_alone_reveals_a_lost_newest_manifest():
             await admin.start_backup(URL)
             await asyncio.sleep(8)
             assert await problems() == []
+
+
+def test_manifests_that_are_written_during_a_verification_are_not_lost():
+    cluster = SimulatedCluster(1, brokers=1)
+    objects, repository = cluster.bucket.objects, Repository(URL, cluster.bucket, None)
+
+    @cluster.run
+    async def _():
+        async with (
+            AsyncAdmin(cluster.address, random=cluster.random) as admin,
+            AsyncProducer(cluster.address, random=cluster.random) as producer,
+        ):
+            await admin.create_topic("t")
+            await producer.send("t", b"record")
+            await admin.start_backup(URL)
+            await asyncio.sleep(20)
+            await admin.stop_backup()
+        *_, earlier, newest = await cluster.bucket.names("manifests")
+        objects[f"{earlier}~"], later = b"left by an editor", {newest: objects.pop(newest)}
+        found = await verify(repository, 1, cluster.random, lambda _: objects.update(later))
+        assert found.problems == []

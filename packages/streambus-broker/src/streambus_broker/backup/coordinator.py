@@ -101,7 +101,8 @@ class BackupCoordinator:
         open_repository: Opens the backup at a URL.
         uploader: Uploads the partitions that this broker leads.
         ledger: The state of the backup; None until loaded, or if this broker is not the controller.
-        last_ms: The latest restore point known to this broker; -1 for none.
+        last_ms: The latest restore point with all history known to this broker; -1 for none.
+        partial_ms: The latest restore point if it lacks history; otherwise -1.
         exact_ms: The time of the latest restore point without partial transactions, or of the first
             restore point if all may have some; -1 for none.
         verified_ms: The latest restore point that was verified by sampling; -1 for none.
@@ -116,7 +117,7 @@ class BackupCoordinator:
     ) -> None:
         self.ledger: BackupState | None = None
         self._problem: str | None = None
-        self.last_ms = self.exact_ms = self.verified_ms = -1
+        self.last_ms = self.partial_ms = self.exact_ms = self.verified_ms = -1
         self._node = node
         self._quorum = quorum
         self.open_repository = opener(node.config.backup_key, open_store)
@@ -166,7 +167,7 @@ class BackupCoordinator:
     @property
     def history_records(self) -> int:
         """The older records that are still to be copied."""
-        return sum(self.ledger.history_left().values()) if self.ledger else 0
+        return self.ledger.count_history() if self.ledger else 0
 
     def _damage(self) -> dict[str, str]:
         """The objects that failed their last read, each with the reason."""
@@ -193,7 +194,7 @@ class BackupCoordinator:
         """Reset the timestamps and check results of a discontinued backup."""
         self._unchecked, self._failed, self._unreadable = [], {}, None
         self._expiry.damage, self._accepted_damage, self._kept = {}, set(), {}
-        self.last_ms = self.exact_ms = self.verified_ms = -1
+        self.last_ms = self.partial_ms = self.exact_ms = self.verified_ms = -1
         self._restore_tests = RestoreTester(self._node, self._url)
 
     def mark_started(self) -> None:
@@ -204,7 +205,7 @@ class BackupCoordinator:
     def _reset(self) -> None:
         """Drop the backup's state: the next step reloads it from the bucket."""
         self.ledger = self._repository = None
-        self._runs_to_skip = 0
+        self._runs_to_skip, self._backlog_review_s = 0, -math.inf
         self._tokens.clear()
         self._index, self._inexact_since_s = -1, None
 
@@ -422,8 +423,8 @@ class BackupCoordinator:
             await self._repository.check_owner(self._node.state.cluster.cluster_id)
             loaded = await read_ledger(self._repository)
             await self._writer.check(backup.url, loaded)
-            if loaded.last_ms < self.last_ms:  # the store has lost the objects that were checked
-                self._reset_checks()
+            if loaded.last_ms < max(self.last_ms, self.partial_ms):
+                self._reset_checks()  # the store has lost the objects that were checked
             self.ledger = loaded
             self._cache_timestamps(loaded)
             if not self._node.state.remote_logs:
@@ -488,7 +489,8 @@ class BackupCoordinator:
 
     def _review_backlog(self, ledger: BackupState, now_s: float) -> None:
         """Let new records pass a long backlog, until the first exact restore point."""
-        if ledger.exact_ms < 0 and now_s >= self._backlog_review_s and self._saves_tails():
+        is_due = now_s >= self._backlog_review_s
+        if is_due and ledger.ends and ledger.exact_ms < 0 and self._saves_tails():
             self._backlog_review_s, node = now_s + WINDOW_S, self._node
             topics = (
                 each
@@ -540,8 +542,8 @@ class BackupCoordinator:
 
     def _cache_timestamps(self, ledger: BackupState) -> None:
         """Cache the restore point timestamps, so metrics have them while the backup is blocked."""
-        self.last_ms = ledger.last_ms
-        self.exact_ms = ledger.exact_ms if ledger.exact_ms >= 0 else ledger.first_ms
+        first_ms, self.last_ms, exact_ms, self.partial_ms = ledger.reported_times()
+        self.exact_ms = exact_ms if exact_ms >= 0 else first_ms
 
     async def _request_upload(
         self, broker_id: int, url: str, spans: list[BackupSpan], bytes_max: int
@@ -653,7 +655,7 @@ class BackupCoordinator:
         Raises:
             BackupError, OSError: The restore test failed.
         """
-        if self._is_active() and self.last_ms >= 0:
+        if self._is_active() and self.last_ms >= 0 and self.partial_ms < 0:
             await self._restore_tests.test_restore_if_due()
 
     async def check(self) -> None:
@@ -668,7 +670,7 @@ class BackupCoordinator:
         await self._check_readable(repository, ledger)
         if not self._unchecked:
             return
-        last_ms, failed = ledger.last_ms, self._failed
+        last_ms, failed = self.last_ms, self._failed
         accepted = self._accepted_damage  # it comes last, or it would hide new damage
         for saved in sorted((*failed, *self._unchecked), key=lambda each: each.name in accepted):
             leaders = {self._leaders.get(abs(piece.partition_id)) for piece in saved.pieces}

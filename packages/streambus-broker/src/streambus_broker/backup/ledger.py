@@ -64,6 +64,19 @@ class Leader(NamedTuple):
     leader_epoch: int
 
 
+class ReportedTimes(NamedTuple):
+    """The times of restore points in the status and the metrics; -1 for none.
+
+    Programs take ``last_ms`` as proof that all earlier records are saved. So the newest restore
+    point is reported only as ``partial_ms`` while it lacks history.
+    """
+
+    first_ms: int = -1
+    last_ms: int = -1
+    exact_ms: int = -1
+    partial_ms: int = -1
+
+
 class BackupState:
     """Tracks the progress of a backup, and drafts its manifests.
 
@@ -76,7 +89,6 @@ class BackupState:
         first_ms: The first restore point that can be restored; -1 for none.
         last_ms: The newest restore point that can be restored.
         exact_ms: The newest usable restore point without partial transactions; -1 for none.
-        lacks_history: Whether the newest restore point has a gap before a tail.
     """
 
     def __init__(self) -> None:
@@ -85,7 +97,8 @@ class BackupState:
         self.saved: dict[int, SavedRange] = {}
         self.ends: dict[int, PartitionOffsets] = {}
         self.first_ms = self.last_ms = self.exact_ms = -1
-        self.lacks_history = False
+        self._lacks_history = False  # the last restore point in a built manifest has a tail
+        self._is_partial = False  # the last restore point in a stored manifest has one
         self._epochs: dict[int, LeaderEpochs] = {}  # of the logs in `ends`
         self._epoch_start_offsets: dict[
             int, int
@@ -115,6 +128,7 @@ class BackupState:
             self._written_state = checkpoint.state
             self.first_ms, self.last_ms = checkpoint.first_ms, checkpoint.last_ms
             self.exact_ms = checkpoint.exact_ms
+            self._lacks_history = any(map(is_tail, self._written))
         for key in with_tails(manifest.reset_ids):
             self._forget_saved(key)
         self._add_objects(manifest.objects)
@@ -135,6 +149,7 @@ class BackupState:
             for key, end in restore_point.ends.items():
                 if not is_tail(key) and end.end_offset >= self._tail_end(key):
                     self._forget_saved(tail_of(key))
+            self._lacks_history = not restore_point.is_exact and any(map(is_tail, self._written))
 
     def _tail_end(self, partition_id: int) -> int:
         """The highest offset that a manifest has for a partition's tail; 0 for none."""
@@ -184,7 +199,7 @@ class BackupState:
                 continue  # `add_restore_point` will trigger a full report
             start, end = self._restorable_range(partition_id)
             # Before its first restore point, a partition's saved records are as compacted as its
-            # log. That also holds behind a tail, because tiered topics are not compacted.
+            # log. That also holds behind a tail, because compacted topics get no tails.
             is_whole = partition_id in self._written and tail_of(partition_id) not in self._written
             if is_whole and reported.forgetting_to > end:
                 self._restart_partition(partition_id)
@@ -370,6 +385,18 @@ class BackupState:
                 left[key] = count
         return left
 
+    def count_history(self) -> int:
+        """Count the older offsets to copy, including a long first backlog that has no tails."""
+        left, pending = self.history_left(), self._pending
+        is_delayed = pending and pending[-1].time_ms - pending[0].time_ms >= QUIET_MS
+        if is_delayed and (self.last_ms < 0 or self._is_partial):
+            for key, end in pending[0].ends.items():
+                if not is_tail(key):
+                    left[key] = max(
+                        left.get(key, 0), end.end_offset - self._first_unsaved(key, end)
+                    )
+        return sum(left.values())
+
     def start_tails(self) -> bool:
         """Stop waiting for the history that is left; return whether any tail is new."""
         started = {
@@ -404,6 +431,9 @@ class BackupState:
         for key, (start, _) in wanted.items():
             if start < before[key][1]:
                 self._backlog_ends.setdefault(key, before[key][1])
+        for key in self._reviewed.keys() - before.keys() - self._with_tails:
+            if (tail_end := self._tail_end(key)) > self._reviewed[key][0]:
+                self._backlog_ends[key] = tail_end  # continue without a gap after an outage
         if self._backlog_ends:
             self.start_tails()
 
@@ -478,7 +508,14 @@ class BackupState:
             self.last_ms = manifest.moments[-1].time_ms
             if self.first_ms < 0:
                 self.first_ms = manifest.moments[0].time_ms
-        self.lacks_history = self.exact_ms < self.last_ms and any(map(is_tail, self._written))
+        self._is_partial = self._lacks_history and self.exact_ms < self.last_ms
+
+    def reported_times(self) -> ReportedTimes:
+        """The times of the stored restore points, as users see them."""
+        exact_ms = self.exact_ms
+        if self._is_partial:
+            return ReportedTimes(min(self.first_ms, exact_ms), exact_ms, exact_ms, self.last_ms)
+        return ReportedTimes(self.first_ms, self.last_ms, exact_ms)
 
     def _is_complete(self, restore_point: RestorePoint) -> bool:
         return all(

@@ -297,12 +297,14 @@ async def verify(
 
 
 async def _lost_head_ms(repository: Repository, found: _Survey) -> int:
-    """The newest restore point of the lost manifests after the last one that was read, or -1.
+    """Return the time of the newest restore point whose manifest is lost; -1 for none.
 
-    A head is written after its manifest, so the heads of a running backup must be listed first.
+    The controller writes a *head* (a marker object) after each manifest. A head beyond the last
+    manifest that was read has two possible causes: its manifest is lost, or the backup has
+    continued meanwhile. Listing the manifests after the heads distinguishes the two.
     """
     heads = await repository.heads(found.next_number, _UNLISTED_MAX)
-    if not heads or await repository.manifest_numbers(found.next_number, 1):
+    if not heads or await repository.manifest_numbers(found.next_number, _UNLISTED_MAX):
         return -1
     return max(each.time_ms for each in heads)
 
@@ -316,7 +318,7 @@ async def _has_unlisted_uploads(repository: Repository, found: _Survey) -> bool:
     names = await repository.store.names(DATA, after, _UNLISTED_MAX)
     brokers = [each["broker"] for each in map(_UPLOAD.fullmatch, names) if each]
     has_second = len(set(brokers)) < len(brokers)
-    return has_second and not await repository.manifest_numbers(found.next_number, 1)
+    return has_second and not await repository.manifest_numbers(found.next_number, _UNLISTED_MAX)
 
 
 def _replaced_volumes(before: list[str], after: list[str]) -> set[int]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from streambus_broker.backup.coordinator import lag_by_topic
+from streambus_broker.backup.ledger import ReportedTimes
 from streambus_broker.controller import state_machine
 from streambus_broker.controller.commands import Restore, SetBackup
 from streambus_broker.controller.settings import check_cluster_settings, check_defaults
@@ -107,12 +108,8 @@ class BackupApi:
             BackupTopic(topic.name, len(topic.partitions), missing.get(topic.name, -1))
             for topic in sorted(state.topics.values(), key=lambda each: each.name)
         )
-        first_ms, last_ms = (-1, -1) if ledger is None else (ledger.first_ms, ledger.last_ms)
-        exact_ms = -1 if ledger is None else ledger.exact_ms
-        partial_ms = -1
-        if ledger is not None and ledger.lacks_history:
-            # Programs take `last_ms` as proof that all earlier records are saved.
-            first_ms, last_ms, partial_ms = min(first_ms, exact_ms), exact_ms, last_ms
+        times = ReportedTimes() if ledger is None else ledger.reported_times()
+        first_ms, last_ms, exact_ms, partial_ms = times
         url, keep_ms, _ = state.backup
         return BackupResponse(
             0, None, url, keep_ms, first_ms, last_ms, backup_coordinator.verified_ms,

@@ -55,7 +55,7 @@ class StatusReporter:
         health: Returns the health of each of this broker's components.
         queues: Returns the group and the status of each queue partition that this broker leads.
         tiering: Holds the service of tiered storage.
-        backup_history: Returns how many records the backup has yet to copy from tiered storage.
+        backup_history: Returns how many older records the backup has yet to copy.
     """
 
     def __init__(

@@ -243,8 +243,8 @@ KINDS = {
     ),
     "backup_incomplete": Kind(
         "the backup has {detail} older records left to copy",
-        "Keep any previous backup until `streambus backup status` shows no history. New records"
-        " are saved first.",
+        "Keep any previous backup until `streambus backup status` shows a range to restore, and no"
+        " history.",
         is_warning=True,
     ),
     "tier_not_started": Kind(

@@ -30,8 +30,13 @@ def backup_metrics(broker: BrokerView) -> Iterator[Metric]:
     for name, text, time_ms in (
         (
             "streambus_backup_age_seconds",
-            "Age of the latest restore point.",
+            "Age of the latest restore point that lacks no history.",
             backup_coordinator.last_ms,
+        ),
+        (
+            "streambus_backup_partial_age_seconds",
+            "Age of the latest restore point, while it lacks history.",
+            backup_coordinator.partial_ms,
         ),
         (
             "streambus_backup_exact_age_seconds",
