@@ -82,3 +82,19 @@ async def test_due_records_do_not_keep_later_delays_unread(world):
     await asyncio.sleep(4)
     await world.send(10, due_ms=lambda _: world.now_ms + 30_000)
     assert (await world.status()).waiting == 11
+
+
+@simulated(brokers=1)
+async def test_lock_lasts_while_its_renewal_is_unread_but_not_forever(world):
+    await world.send(1)
+    member = await world.create(lock_duration_ms=5000)
+    jobs = await member.fetch()
+    (connection,) = world.cluster.machines[1].broker.queues.service._sessions
+    connection.pause_for(20_000)
+    await member.ack(jobs, RENEW)
+    await asyncio.sleep(5.1)
+    assert (await world.status()).acquired == 0
+    assert await member.fetch(wait_ms=5000)
+    connection.hold_requests()
+    await asyncio.sleep(126)
+    assert (await world.status()).acquired == 0

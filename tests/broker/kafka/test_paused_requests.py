@@ -91,7 +91,7 @@ def test_offsets_committed_by_topic_id_do_not_reach_a_recreated_topic():
 def test_frames_that_wait_for_the_worker_thread_count_against_the_budget(tmp_path):
     config = config_for(tmp_path, kafka_listen="127.0.0.1:0", queued_bytes_max=MIB)
     topics = tuple(metadata.MetadataRequestTopic(name=f"{n:030000}") for n in range(40))
-    small = kafka.encode_request(metadata.MetadataRequest(()), 12, 1)
+    frame = kafka.encode_request(metadata.MetadataRequest(topics[:1], False), 12, 1)
     proceed = threading.Event()
     with (
         EmbeddedBroker(config) as running,
@@ -105,11 +105,11 @@ def test_frames_that_wait_for_the_worker_thread_count_against_the_budget(tmp_pat
         try:
             first.send(metadata.MetadataRequest(topics, allow_auto_topic_creation=False), 12)
             wait_until(lambda: server.pending and server.held_bytes > MIB)
-            second.socket.sendall(small[:5])
+            second.socket.sendall(frame[:-5])
             wait_until(lambda: any(map(server.is_over_budget, server.connections)))
         finally:
             proceed.set()
-        second.socket.sendall(small[5:])
+        second.socket.sendall(frame[-5:])
         assert len(first.receive().topics) == len(topics)
         assert second.receive_frame()
         assert server.held_bytes == 0

@@ -31,6 +31,8 @@ def test_client_that_reads_no_responses_stays_paused(tmp_path: Path) -> None:
         greedy.create_topic("t")
         wait_until(lambda: not greedy.produce("t", bytes(900_000)).error)
         fetch = greedy.encode(FetchRequest(0, 1, MIB, (FetchPartition("t", 0, 0, -1, MIB),)))
+        wanted = (FetchPartition("t", 0, 0, -1, MIB), FetchPartition("u" * 20_000, 0, 0, -1, MIB))
+        large = greedy.encode(FetchRequest(0, 1, MIB, wanted))  # the budget pauses no small frame
         with RawClient(running.address) as hog, ExitStack() as stack:
             (hogging,) = server.connections.keys() - {connection}
             hog.socket.sendall(struct.pack(">IHBBI", 8 * MIB, 2, 0, 0, 1) + bytes(MIB))
@@ -38,12 +40,12 @@ def test_client_that_reads_no_responses_stays_paused(tmp_path: Path) -> None:
             second = stack.enter_context(RawClient(running.address))  # lets no small frame pass
             second.socket.sendall(struct.pack(">IHBBI", 8 * MIB, 2, 0, 0, 1) + bytes(140_000))
             wait_until(lambda: server.reading_paused)
-            greedy.socket.sendall(fetch * FETCHES + fetch[:5])
+            greedy.socket.sendall(fetch * FETCHES + large[:-5])
             wait_until(lambda: connection.is_write_paused)
             assert server.is_over_budget(connection)
             server.on_closed.append(lambda _: is_closed.set())
             server.loop.call_soon_threadsafe(hogging.abort)
             assert is_closed.wait(20)
         assert not connection.transport.is_reading()
-        greedy.socket.sendall(fetch[5:])
+        greedy.socket.sendall(large[-5:])
         assert all(greedy.receive().partitions[0].batches for _ in range(FETCHES + 1))

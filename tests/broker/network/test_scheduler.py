@@ -107,7 +107,7 @@ def test_a_light_flow_overtakes_heavy_ones_even_after_a_pause(loop, cost_s):
     loop.run(5)
     loop.request(quiet, 0.5, lambda: setattr(loop, "paused_s", 0.5))  # it was descheduled
     for _ in range(100):
-        assert loop.run(0.02) < HEAVY_ROUND_S + 2 * TURN_S + cost_s
+        assert loop.run(0.02) < 2 * HEAVY_ROUND_S + 2 * TURN_S + cost_s  # a crowd's round
         assert loop.latency_s(quiet) < 0.001
 
 

@@ -6,8 +6,11 @@ from contextlib import asynccontextmanager
 import pytest
 
 from streambus_broker.controller.commands import CreateTopic
+from streambus_broker.partitions.node import after_append
 from streambus_broker.testing import SimulatedCluster
 from streambus_client import AsyncAdmin, AsyncProducer
+from streambus_protocol import encode_batch, read_batch_header
+from streambus_storage import WriteBatch
 
 MB = 1_000_000
 LAG_S = 2.0
@@ -175,6 +178,32 @@ def test_failed_follower_neither_stops_producers_nor_stays_longer(fault):
             await asyncio.sleep(0.3 if fault == "killed" else 0.8)
             assert await flood.rate(0.2) > 10 * MB
         await flood.until_in_sync(2, 0.1 if fault == "killed" else LAG_S - 0.7)
+
+    simulate(script)
+
+
+def test_partition_that_a_follower_cannot_copy_does_not_stop_the_others():
+    async def script(flood):
+        machines = flood.cluster.machines.values()
+        controller = next(each for each in machines if each.broker.quorum.is_controller)
+        replicas = flood.leader.node_id, flood.follower.node_id
+        command = CreateTopic("damaged", b"d" * 16, 1, 2, {}, 100, assignments=(replicas,))
+        await controller.broker.quorum.propose(command)
+        await asyncio.sleep(0.5)
+        replica = flood.node.replica("damaged", 0)
+        batch = bytearray(encode_batch([b"value"], base_timestamp_ms=1))
+        header = read_batch_header(batch)
+        batch[-1] ^= 1
+        entries = replica.stored.log.build_entries(batches := [(header, bytes(batch))])
+        write = WriteBatch()
+        write.put_many(entries.keys, entries.values)
+        flood.node.store.tree.write(write)
+        replica.stored.record_appends(batches, entries)
+        after_append(flood.node, replica, entries.size_bytes)
+        async with flood.running():
+            await asyncio.sleep(0.3)
+            assert await flood.rate(0.2) > 10 * MB
+        assert flood.follower.broker.node.logs["damaged", 0].next_offset == 0
 
     simulate(script)
 

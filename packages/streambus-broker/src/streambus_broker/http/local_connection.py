@@ -50,19 +50,21 @@ class _NullTransport(asyncio.Transport):
 class _LocalCall(Call):
     """A request whose response stays in this process."""
 
-    __slots__ = ("_ready", "_request", "found")
+    __slots__ = ("_ready", "_request", "_size_bytes", "found")
 
     def __init__(self, connection: LocalConnection, request: tuple[Any, ...]) -> None:
         api = api_of(type(request)).key
         super().__init__(connection, api, APIS[api].version_max, 0, b"", _encode_for_size)
         self.found: Any = None
         self._request = request
+        self._size_bytes = 0
         self._ready: asyncio.Future[None] = connection.server.loop.create_future()
 
     @property
     def size_bytes(self) -> int:
         """The request's encoded size; computed only when it is needed."""
-        return len(encode_message(self._request, self.version))
+        self._size_bytes = self._size_bytes or len(encode_message(self._request, self.version))
+        return self._size_bytes
 
     def finish(self, message: Any) -> bytes:
         """Store the response for the waiting caller."""

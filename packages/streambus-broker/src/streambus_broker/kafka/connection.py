@@ -81,6 +81,7 @@ _FETCH_HEADS = frozenset(
 _FETCH_APIS = (ApiKey.FETCH, ApiKey.QUEUE_FETCH)
 _REGISTRATION_POLL_S = 0.02
 _REGISTRATION_TICKS_MAX = 4  # then the client gets retriable errors, and tries other brokers
+_WITHHOLD_S_MAX = 1.0
 _IN_FLIGHT_MAX = 100
 """The limit on in-flight requests per connection; reading pauses at this limit."""
 _ENTRIES_MAX = 100_000
@@ -255,6 +256,7 @@ class KafkaConnection(Connection):
         "_pipeline",
         "_propose",
         "_response_queue",
+        "_withholding",
         "commit_checked_s",
         "origin",
         "sends_without_acks",
@@ -281,6 +283,7 @@ class KafkaConnection(Connection):
         self._codec: kafka.ProduceCodec | None = None  # of the last produce request
         self._at_in_flight_limit = False
         self._decoding: asyncio.Task[Any] | None = None  # of the first request in the backlog
+        self._withholding: asyncio.TimerHandle | None = None  # see `flush`
         self._mechanism = ""  # selected by SaslHandshake
         self.commit_checked_s = float("-inf")  # when a possible offset reset last passed its guard
         self.origin = Origin()
@@ -332,7 +335,31 @@ class KafkaConnection(Connection):
         return sum(len(each.frame or b"") for each in self._response_queue)
 
     def flush(self) -> None:
-        """Write the completed responses at the head of the queue."""
+        """Write the completed responses at the head of the queue.
+
+        They wait briefly for a backlog with acks=0. That producer may have closed its socket
+        already, and a write would make its kernel discard the records that it has yet to send.
+        """
+        if not (self.sends_without_acks and self._may_lose_records()):
+            self._flush_now()
+        elif self._withholding is None:
+            self._withholding = self.server.loop.call_later(_WITHHOLD_S_MAX, self._flush_now)
+
+    def eof_received(self) -> bool:
+        """Send the withheld responses, and close."""
+        self._flush_now()
+        return super().eof_received()
+
+    def _may_lose_records(self) -> bool:
+        if not self._response_queue or self._at_in_flight_limit or self.is_closed_by_broker:
+            return False
+        assert self._codec is not None
+        return self._codec.acks == ACKS_NONE and self.has_delayed_requests()
+
+    def _flush_now(self) -> None:
+        if self._withholding is not None:
+            self._withholding.cancel()
+            self._withholding = None
         queue, out = self._response_queue, self._out
         while queue and (frame := queue[0].frame) is not None:
             queue.popleft()
@@ -389,6 +416,7 @@ class KafkaConnection(Connection):
         if not self._advance_produce(call, began_s, is_new=True):
             self.pending += 1
             self.hold_requests()
+            self._node.server.decoding_started(call.request_bytes)
             self._schedule_produce(call)
         return self._pipeline.stats_of(_PRODUCE_NAME)
 
@@ -420,13 +448,11 @@ class KafkaConnection(Connection):
 
         def resume(unpacking: asyncio.Task[Any]) -> None:
             server.task_ended(self)
-            server.decoding_ended(call.request_bytes)
             if not unpacking.cancelled():
                 self._pipeline.charge_time(self, perf_counter() - call.unpacking_s)
                 self._resume_produce(call)
 
         server.task_started(self)
-        server.decoding_started(call.request_bytes)
         call.unpacking.add_done_callback(resume)
 
     def _resume_produce(self, call: ProduceCall) -> None:
@@ -435,6 +461,7 @@ class KafkaConnection(Connection):
             self._schedule_produce(call)
             return
         self.pending -= 1
+        self._node.server.decoding_ended(call.request_bytes)
         self.server.dirty.append(self)
         self.release_requests()
         self.server.flush_soon()

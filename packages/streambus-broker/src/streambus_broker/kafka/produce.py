@@ -158,6 +158,11 @@ class ProduceCall(OrderedCall):
         """The log for which each batch was validated; with None, it cannot be appended."""
         return self._logs
 
+    @property
+    def omits_response(self) -> bool:
+        """Whether the producer uses acks=0, which `translate` replaces."""
+        return self._codec.acks == ACKS_NONE
+
     def join(self, frames: deque[bytes]) -> None:
         """Merge the following produce requests into this request while they are compatible.
 

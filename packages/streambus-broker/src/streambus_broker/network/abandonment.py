@@ -95,22 +95,36 @@ async def start_change(confirm: Callable[[], Awaitable[None]] | None = None) -> 
 
 
 def check_connected(transport: asyncio.BaseTransport) -> None:
-    """Raise `RefusedError` if the client has left, even if a paused transport has not read that."""
-    if (
-        transport.is_closing()
-        or transport.get_extra_info("is_draining")
-        or is_disconnected(transport.get_extra_info("socket"))
-    ):
+    """Raise `RefusedError` if the client has left."""
+    if has_left(transport):
         detail = "the client has disconnected; nothing was changed"
         raise RefusedError(ErrorCode.REQUEST_TIMED_OUT, detail)
 
 
+def has_left(transport: asyncio.BaseTransport) -> bool:
+    """Whether the client has left, even if a paused transport has not read that."""
+    return bool(
+        transport.is_closing()
+        or transport.get_extra_info("is_draining")
+        or is_disconnected(transport.get_extra_info("socket"))
+    )
+
+
 def is_disconnected(accepted: socket.socket) -> bool:
     """Whether the client has closed its end, even if unread bytes remain; Linux only."""
-    if not (hasattr(select, "POLLRDHUP") and hasattr(accepted, "fileno")):  # or it is simulated
+    return _has_event(accepted, "POLLRDHUP")
+
+
+def is_readable(accepted: socket.socket) -> bool:
+    """Whether bytes, or the end of the stream, wait to be read."""
+    return _has_event(accepted, "POLLIN")
+
+
+def _has_event(accepted: socket.socket, name: str) -> bool:
+    if not (hasattr(select, name) and hasattr(accepted, "fileno")):  # or it is simulated
         return False
     if accepted.fileno() < 0:
         return True
     poll = select.poll()
-    poll.register(accepted, select.POLLRDHUP)
+    poll.register(accepted, getattr(select, name))
     return bool(poll.poll(0))

@@ -210,6 +210,11 @@ class Call:
         return ()
 
     @property
+    def omits_response(self) -> bool:
+        """Whether a listener needs the handler's result, but sends the client no response."""
+        return False
+
+    @property
     def size_bytes(self) -> int:
         """Length of the request."""
         return len(self.body)

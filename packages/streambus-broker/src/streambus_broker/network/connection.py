@@ -28,7 +28,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, cast
 from streambus_broker.clocks import perf_counter_ns
 from streambus_broker.config.listeners import DEFAULT
 from streambus_broker.errors import RefusedError
-from streambus_broker.network.abandonment import PendingChange
+from streambus_broker.network.abandonment import PendingChange, has_left, is_readable
 from streambus_broker.network.confirmations import Confirmations
 from streambus_broker.network.detection import is_kafka
 from streambus_broker.network.memory import SMALL_BYTES, Account
@@ -66,6 +66,7 @@ _LONG_READ_BYTES = 64 * 1024  # libuv stops reading by itself after a read below
 _BURST_BYTES_MAX = 512 * 1024  # libuv reads up to 32 times in a row, before any timer fires
 _TURN_REQUESTS_MAX = 128  # each may start a task, whose cost is not known yet
 _UNFLUSHED_S_MAX = 0.25  # how long responses wait for the remaining requests of their read
+_LONG_PAUSE_TICKS = 2  # one to two seconds; a native client gives up after three
 _COALESCED_BYTES_MAX = 16 * 1024
 _PROGRESS_BYTES = 16 * 1024  # the largest TLS record
 _RESPONSE = int(FrameFlags.RESPONSE)
@@ -156,6 +157,7 @@ class Connection(asyncio.Protocol):
         "_confirmations",
         "_decoder",
         "_deferred_bytes",
+        "_flushed_tick",
         "_has_had_backlog",
         "_held_tick",
         "_hold_count",
@@ -189,6 +191,7 @@ class Connection(asyncio.Protocol):
         "login",
         "number",
         "opened_tick",
+        "paused_ticks",
         "pending",
         "permission_cache",
         "principal",
@@ -226,6 +229,7 @@ class Connection(asyncio.Protocol):
         self.pending = 0  # requests whose responses come later
         self.opened_tick = self.last_active_tick = server.tick
         self.frame_began_tick = -1
+        self.paused_ticks = 0  # the consecutive ticks at which the broker had paused it
         self.produce_fast_path: Any = None  # see `requests.fast_path`
         self.fetch_fast_path: Any = None
         self.fetch_session: Any = None  # see `partitions.consumer_sessions`
@@ -241,7 +245,7 @@ class Connection(asyncio.Protocol):
         self._write_paused = False
         self._hold_count = 0
         self._has_had_backlog = False
-        self._held_tick = -NEVER_TICK
+        self._held_tick = self._flushed_tick = -NEVER_TICK
         self._burst_bytes = 0
         self._swept_bytes = 0  # `_sent_bytes` at the last `has_sent_more`
         self._unflushed_s = 0.0
@@ -290,11 +294,18 @@ class Connection(asyncio.Protocol):
                             server.coalescing.add(self)
                         self._coalesced += data
                         return
-                    if not self._coalesced and server.scheduler.begin(self.flow) is not None:
+                    scheduler, flow = server.scheduler, self.flow
+                    if scheduler.sole_flow is flow and not self._coalesced:
+                        before_s = flow.used_s - scheduler.steady_s()
+                        self._serve_single(route, correlation_id, data[_HEADER_BYTES:])
+                        flow.used_s = before_s + scheduler.steady_s()
+                        server.after_read()
+                        return
+                    if not self._coalesced and scheduler.begin(flow) is not None:
                         try:
                             self._serve_single(route, correlation_id, data[_HEADER_BYTES:])
                         finally:
-                            server.scheduler.end()
+                            scheduler.end()
                         server.after_read()
                         return
         if self.first_bytes is None:
@@ -431,8 +442,29 @@ class Connection(asyncio.Protocol):
 
     def is_delayed(self) -> bool:
         """Whether the broker has just paused the connection, so that requests may be unread."""
-        was_held = self.is_held or self.server.tick - self._held_tick <= 1
+        was_held = self.is_held or self.paused_ticks > 0 or self.server.tick - self._held_tick <= 1
         return was_held and not self.transport.is_closing()
+
+    def has_delayed_requests(self) -> bool:
+        """Like `is_delayed`, but False as soon as the broker has caught up after a short pause."""
+        is_behind = self.is_held or self.paused_ticks > 0 or self._partial
+        return self.is_delayed() and (
+            is_behind or is_readable(self.transport.get_extra_info("socket"))
+        )
+
+    def count_tick(self, *, is_paused: bool) -> None:
+        """Note whether the broker has paused the connection at this tick."""
+        self.paused_ticks = self.paused_ticks + 1 if is_paused else 0
+        if self.paused_ticks >= _LONG_PAUSE_TICKS:
+            self.produce_fast_path = None  # which does not check `is_abandoned`
+
+    def is_abandoned(self) -> bool:
+        """Whether the client has left during a long pause, probably to resend its requests.
+
+        While responses are being sent, a failed write reveals that without an extra system call.
+        """
+        silent_ticks = min(self.paused_ticks, self.server.tick - self._flushed_tick)
+        return silent_ticks >= _LONG_PAUSE_TICKS and has_left(self.transport)
 
     def guard_change(self, correlation_id: int) -> AbstractContextManager[None]:
         """A context whose change starts only while this client waits for a request's response."""
@@ -451,6 +483,7 @@ class Connection(asyncio.Protocol):
         """Undo `hold_requests`: serve the queued requests, then resume reading."""
         self._hold_count -= 1
         self._held_tick = self.server.tick
+        self.flow.idle_since_s = self.server.steady_s()  # a paused client is not idle
         if not self.transport.is_closing():
             self._serve_backlog()
 
@@ -502,7 +535,7 @@ class Connection(asyncio.Protocol):
         if out and not self._serving:
             frame = out[0] if len(out) == 1 else b"".join(out)
             out.clear()
-            self._deferred_bytes = 0
+            self._deferred_bytes, self._flushed_tick = 0, self.server.tick
             if self._built_bytes:
                 self.charge_built(self._unflushed_bytes() - self._built_bytes)
             if not self.transport.is_closing():

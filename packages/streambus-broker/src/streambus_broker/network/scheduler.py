@@ -37,8 +37,10 @@ _ResultT = TypeVar("_ResultT")
 TURN_S = 0.002
 LIGHT_ROUND_S = 0.005
 """The time of all light flows in a loop iteration; more after a long step of a heavy flow."""
-HEAVY_ROUND_S = 0.005
+HEAVY_ROUND_S = 0.008
 """The time of all heavy flows in a loop iteration. Less would cost throughput, by more syncs."""
+_CROWD_FLOWS = 32
+"""With this many waiting flows, the heavy round doubles, so that more requests share a sync."""
 _EXEMPT_TURN_S = 0.010
 _CREDIT_S_MAX = 4 * TURN_S
 _DEBT_S_MAX = 0.020
@@ -122,6 +124,8 @@ class FairScheduler:
 
     Attributes:
         after_turn: Called after each turn that had to wait.
+        sole_flow: The flow that began the last turn, while no other work competes. It may take
+            single steps without a turn, whose accounting would add a tenth to their latency.
         saturation: Runs while any flow waits for a turn, on the clock of ``steady_s``.
     """
 
@@ -133,6 +137,7 @@ class FairScheduler:
     ) -> None:
         self.steady_s = steady_s
         self.after_turn: Callable[[], None] = lambda: None
+        self.sole_flow: Flow | None = None
         self._loop = loop
         self._cpu_s = cpu_s
         self._cpu_mark_s = self._marked_at_s = 0.0
@@ -191,6 +196,16 @@ class FairScheduler:
                 self._pay(self.steady_s())
             self._enqueue(flow)
 
+    def run(self, flow: Flow, work: Callable[[], None]) -> None:
+        """Call ``work`` in a turn of a flow: now if possible, and else later."""
+        if self.begin(flow) is None:
+            self.defer(flow, work)
+            return
+        try:
+            work()
+        finally:
+            self.end()
+
     async def wait_for_turn(self, flow: Flow) -> None:
         """Wait until a task may work for a flow; `charge` has to report its time."""
         if self.begin(flow) is not None:
@@ -221,6 +236,7 @@ class FairScheduler:
         if now_s > self._marked_at_s + TURN_S / 2:  # the CPU clock needs a system call
             self._cpu_mark_s, self._marked_at_s = self._cpu_s(), now_s
         flow.turn_s /= 2
+        self.sole_flow = None if self._is_scheduled or flow.is_exempt else flow
         self._paid_until_s = now_s
         self._turns.append((flow, chosen, deadline_s))
 
@@ -260,13 +276,14 @@ class FairScheduler:
 
     def _schedule(self) -> None:
         if not self._is_scheduled:
-            self._is_scheduled = True
+            self._is_scheduled, self.sole_flow = True, None
             self._loop.call_soon(self._run_round)
 
     def _run_round(self) -> None:
         """Renew the time of both classes, and give turns to the flows that wait."""
         light, heavy = self._light, self._heavy
         light.limit_s = min(max(LIGHT_ROUND_S, 2 * heavy.spent_s), _DEBT_S_MAX)
+        heavy.limit_s = HEAVY_ROUND_S * (2 if self.waiting_count >= _CROWD_FLOWS else 1)
         light.spent_s = heavy.spent_s = 0.0
         try:
             for chosen, length in (light, len(light.queue)), (heavy, len(heavy.queue)):

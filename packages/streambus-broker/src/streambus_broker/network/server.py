@@ -19,7 +19,7 @@ from streambus_broker.network.descriptors import descriptors_for_connections
 from streambus_broker.network.handshakes import HandshakeLimiter
 from streambus_broker.network.listener import bind
 from streambus_broker.network.load import ClientName, ClientTimes
-from streambus_broker.network.memory import MemoryBudget
+from streambus_broker.network.memory import SMALL_BYTES, MemoryBudget
 from streambus_broker.network.scheduler import FairScheduler
 from streambus_broker.security.principal import BROKER, principal_of, user_of
 from streambus_protocol import FRAME_BYTES_MAX
@@ -504,18 +504,19 @@ class DataServer:
         """Account for a connection's unfinished frame; pause the connection if over budget.
 
         Connections from other brokers are exempt from the budget, because a pause could let their
-        registrations expire.
+        registrations expire. A frame's first bytes never pause it, so small requests pass.
         """
         if connection.is_peer:
             return
         held = self._partial_frames
         self.held_bytes += size_bytes - held.get(connection, 0)
         held[connection] = size_bytes
-        if self.held_bytes > self.memory.request_bytes_max and connection not in self._exempt():
+        is_over = size_bytes > SMALL_BYTES and self.held_bytes > self.memory.request_bytes_max
+        if is_over and connection not in self._exempt():
             self.reading_paused += 1
             self._over_budget[connection] = None
             connection.transport.pause_reading()
-        elif connection.frame_began_tick > self._progress_tick:
+        elif size_bytes > SMALL_BYTES and connection.frame_began_tick > self._progress_tick:
             self._progress_tick = connection.frame_began_tick
 
     def _exempt(self) -> list[Connection]:
@@ -523,7 +524,7 @@ class DataServer:
 
         Memory is freed only after a frame is complete, so the oldest frame continues. So do the
         next ones, within an eighth of the budget, because the oldest may come over a slow line. All
-        wait while complete frames fill half of the budget: decoding them will free memory.
+        wait while complete frames fill half of the budget: serving them will free memory.
         """
         budget_bytes, frames = self.memory.request_bytes_max, self._partial_frames
         if 2 * self._decoding_bytes > budget_bytes:
@@ -532,7 +533,7 @@ class DataServer:
         return list(islice(frames, 1 + sum(each <= budget_bytes // 8 for each in totals)))
 
     def decoding_started(self, size_bytes: int) -> None:
-        """Account for a frame that waits for a turn or a thread; `decoding_ended` must follow."""
+        """Account for a complete frame that has to wait; `decoding_ended` must follow."""
         self._decoding_bytes += size_bytes
         self.held_bytes += size_bytes
         if self.held_bytes > self.memory.request_bytes_max:
@@ -649,6 +650,7 @@ class DataServer:
         for index, connection in enumerate(list(self.connections)):
             if index % _SWEEP_SLICE == _SWEEP_SLICE - 1:
                 await asyncio.sleep(0)
+            connection.count_tick(is_paused=connection.is_held or self.is_over_budget(connection))
             awaits_decoder = self.is_over_budget(connection) and not self._exempt()
             if is_sending := connection.has_sent_more():
                 connection.last_active_tick = tick

@@ -476,6 +476,7 @@ class FetchSessions:
                 throttle.consume(len(batches))
             responses.append(_data(partition_id, log, batches, marks))
         if responses:
+            responses.sort(key=lambda each: len(each.batches))  # quiet partitions are applied first
             node.backpressure.record_response(
                 session.broker_id,
                 session.bytes_max - remaining_bytes,

@@ -47,12 +47,14 @@ class FollowerProgress:
         "caught_up_s",
         "durable",
         "fetch_offset",
+        "is_retrying",
         "log_start",
     )
 
     def __init__(self, now_s: float) -> None:
         self.fetch_offset = UNKNOWN
         self.durable = UNKNOWN
+        self.is_retrying = False  # it has requested the same records again, after an error
         self.log_start = 0
         self.caught_up_s = now_s
         self._last_leader_end = 0
@@ -182,6 +184,7 @@ class LeaderReplication:
             return self.high_watermark
         if offset < self._prior_watermark_max and follower in self.in_sync - self.unproven:
             self._prior_watermark_max = offset
+        progress.is_retrying = progress.fetch_offset == offset < self.log_end
         progress.fetch_offset = offset
         progress.durable = min(durable, offset)
         progress.update_caught_up_time(self.log_end, now_s)
@@ -219,11 +222,11 @@ class LeaderReplication:
             progress.log_start = max(progress.log_start, log_start)
 
     def in_sync_offset(self, follower: int) -> int:
-        """A follower's durable offset; `UNKNOWN` unless it is in sync and fetches in this epoch."""
+        """A follower's durable offset; `UNKNOWN` unless it is in sync and copies in this epoch."""
         progress = self.followers.get(follower)
         if progress is None or self._has_ended or follower not in self.in_sync:
             return UNKNOWN
-        return progress.durable
+        return UNKNOWN if progress.is_retrying else progress.durable
 
     def all_deleted_before(self, log_start: int) -> bool:
         """Whether every electable follower has deleted the records before ``log_start``."""

@@ -3,8 +3,25 @@
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
+from typing import TYPE_CHECKING
 
 from streambus_protocol import NamedTuple
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+
+class Owner:
+    """An owner that renews its locks over a connection.
+
+    Attributes:
+        is_delayed: Returns whether this broker delays the requests on that connection.
+    """
+
+    __slots__ = ("is_delayed",)
+
+    def __init__(self) -> None:
+        self.is_delayed: Callable[[], bool] = bool
 
 
 class Lock(NamedTuple):

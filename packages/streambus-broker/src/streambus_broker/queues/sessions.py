@@ -8,6 +8,7 @@ from streambus_broker.clocks import perf_counter
 from streambus_broker.controller.quotas import HANDLER
 from streambus_broker.errors import RefusedError
 from streambus_broker.log.fetch_minimum import FetchMinimum
+from streambus_broker.queues.locks import Owner
 from streambus_broker.queues.partition import SharePartition
 from streambus_broker.queues.scanner import FetchBudget
 from streambus_broker.queues.state import lock_lost_error
@@ -35,7 +36,7 @@ _LIMITS = {
 }
 
 
-class Session:
+class Session(Owner):
     """The owner of locks.
 
     Attributes:
@@ -72,6 +73,7 @@ class Session:
     )
 
     def __init__(self, member_id: str = "", connection_number: int = 0) -> None:
+        super().__init__()
         self.connection_number = connection_number
         self.member_id = member_id
         self.partitions: dict[tuple[str, int], SharePartition] = {}
@@ -213,6 +215,7 @@ class PendingFetch:
         if session.fetch is not None:
             session.fetch.complete()
         session.fetch = self
+        session.is_delayed = call.connection.has_delayed_requests
         session.fetch_count += 1
 
     def start(self, partitions: list[SharePartition], bytes_min: int) -> None:

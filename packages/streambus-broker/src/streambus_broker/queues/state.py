@@ -27,9 +27,10 @@ import math
 from bisect import bisect_left
 from typing import TYPE_CHECKING
 
+from streambus_broker.coordinators.group.sessions import backlog_grace_until
 from streambus_broker.errors import RefusedError
 from streambus_broker.queues.active_keys import ActiveKeys
-from streambus_broker.queues.locks import Lock, LockTable
+from streambus_broker.queues.locks import Lock, LockTable, Owner
 from streambus_broker.queues.pages import (
     ACQUIRED,
     AVAILABLE,
@@ -465,12 +466,19 @@ class QueueState:
                         self._make_available(page, index)
 
     def expire_locks(self, now_s: float, now_ms: int) -> None:
-        """Fail the attempts whose locks have expired."""
+        """Fail the attempts whose locks have expired, unless their renewals may be unread."""
         if self.lock_deadline_s <= now_s:
-            expired = self._unlock(lambda lock: lock.deadline_s <= now_s)
+            overdue = {lock.owner for lock in self._locks.locks if lock.deadline_s <= now_s}
+            delayed = {each for each in overdue if isinstance(each, Owner) and each.is_delayed()}
+
+            def expiry_s(lock: Lock) -> float:
+                if lock.owner not in delayed:
+                    return lock.deadline_s
+                return max(lock.deadline_s, backlog_grace_until(lock.deadline_s, now_s))
+
+            expired = self._unlock(lambda lock: expiry_s(lock) <= now_s)
             self._lose(expired, "the lock expired", now_ms)
-            deadlines = (lock.deadline_s for lock in self._locks.locks)
-            self.lock_deadline_s = min(deadlines, default=math.inf)
+            self.lock_deadline_s = min(map(expiry_s, self._locks.locks), default=math.inf)
 
     def remove_owner(self, owner: object, now_ms: int, *, is_clean: bool) -> None:
         """End an owner's locks. Unless it closed cleanly, its attempts have failed."""

@@ -166,12 +166,16 @@ class FetchApi:
             if wait.on_room is not None:
                 deferred.call.connection.account.waiters.pop(wait.on_room, None)
                 wait.on_room = None
-            if deferred.is_gone:
-                deferred.drop()
-                continue
-            results, size_bytes, _ = self._read(request, deferred.call.room_bytes())
-            self.record_bytes += size_bytes
-            deferred.respond(results)
+            respond = partial(self._respond_late, deferred, request)
+            self._node.server.scheduler.run(deferred.call.connection.flow, respond)
+
+    def _respond_late(self, deferred: DeferredResponse, request: FetchRequest) -> None:
+        if deferred.is_gone:
+            deferred.drop()
+            return
+        results, size_bytes, _ = self._read(request, deferred.call.room_bytes())
+        self.record_bytes += size_bytes
+        deferred.respond(results)
 
     def _serve_fast_path(
         self, fast_path: FetchFastPath, correlation_id: int, body: bytes

@@ -66,6 +66,7 @@ _GROUPED_REQUEST_BYTES_MAX = 8 * 1024  # a group copies each batch once more
 _GROUPED_BATCHES = range(4, 129)  # of one request; a group does not yield to the event loop
 _GROUP_BYTES_MAX = 512 * 1024
 _GROUPS_PER_SYNC = 3  # writing a group releases its connections' next requests
+_TINY_BYTES = 512  # one client cannot congest the disk with single requests of this size
 _YIELD_BYTES = 256 * 1024  # a request yields to others after appending this many bytes
 
 
@@ -86,6 +87,7 @@ class _PendingProduce:
         results: The outcomes of the batches so far.
         appended: The batches that were appended.
         deferred: The response, once it is deferred.
+        held_bytes: The request's size, once it waits and counts against the memory budget.
         refused: The refusals of the authorizer and of transaction coordinators, by batch index.
         stalled: The next batch has hit a write stall.
         congested: The partition of the next batch, if that has to wait for followers.
@@ -98,6 +100,7 @@ class _PendingProduce:
     deferred: DeferredResponse | None = None
     refused: Mapping[int, PartitionAnswer] = MappingProxyType({})
     congested: LeaderReplication | None = None
+    held_bytes = 0
     stalled = is_grouped = False
     stall_deadline_s: float | None = None
     follower_deadline_s = math.inf
@@ -107,6 +110,11 @@ class _PendingProduce:
         self.request = request
         self.results: list[Result] = []
         self.appended: list[Appended] = []
+
+    @property
+    def expects_ack(self) -> bool:
+        """Whether the producer waits for a response, and resends the batches if none comes."""
+        return self.request.acks != ACKS_NONE and not self.call.omits_response
 
     def refuse_topics(self, errors: Mapping[str, RefusedError]) -> None:
         """Refuse the batches of some topics, and empty them, so that no path can append them."""
@@ -160,20 +168,19 @@ class ProduceApi:
         if request.acks not in _ACKS:
             raise InvalidAcksError(request.acks)
         pending = _PendingProduce(call, request)
+        if call.connection.paused_ticks and self._drop_if_abandoned(pending):
+            return pending.results
         if forbidden:
             pending.refuse_topics(forbidden)
         to_add = self._partitions_to_add(pending.request)
         if to_add:
-            pending.deferred = DeferredResponse(call)
-            call.connection.hold_requests()
+            self._begin_wait(pending)
             task = self._node.loop.create_task(self._add_partitions(pending, to_add))
             self._tasks.add(task)
             task.add_done_callback(self._tasks.discard)
             return None
         pending.is_grouped = _has_many_small_batches(call, request)
-        admission, flow = self._node.write_admission, call.connection.flow
-        if not admission.admits(flow, call.size_bytes, needs_sync=request.acks == ACKS_ALL):
-            admission.wait(flow, call.size_bytes, partial(self._resume, pending))
+        if not self._admit(pending, call.size_bytes):
             self._begin_wait(pending)
             return None
         if request.acks == ACKS_ALL and self._joins_group(call):
@@ -216,7 +223,11 @@ class ProduceApi:
             if node.backpressure.congested and node.backpressure.must_wait(leading):
                 return serve(connection, version, correlation_id, body)
             needs_sync = fast_path.acks == ACKS_ALL
-            if not node.write_admission.admits(connection.flow, len(body), needs_sync=needs_sync):
+            if (
+                needs_sync or server.scheduler.sole_flow is None or len(body) > _TINY_BYTES
+            ) and not node.write_admission.admits(
+                connection.flow, len(body), needs_sync=needs_sync
+            ):
                 return serve(connection, version, correlation_id, body)
             try:
                 offset, end, _, count, size_bytes = append(node, replica, batch, fast_path.acks)
@@ -293,9 +304,33 @@ class ProduceApi:
                 refused[one.place] = response
             if response.error == ErrorCode.NOT_ALLOWED:
                 pending.call.audit_denial(f"transaction {one.transaction_id}")
-        self._resume(pending)
+        if self._admit(pending, pending.held_bytes):
+            self._resume(pending)
 
     # --- appending -----------------------------------------------------------------------------
+
+    def _admit(self, pending: _PendingProduce, size_bytes: int) -> bool:
+        """Whether the disk has room for a request now; otherwise it is resumed later."""
+        admission, flow = self._node.write_admission, pending.call.connection.flow
+        if admission.admits(flow, size_bytes, needs_sync=pending.request.acks == ACKS_ALL):
+            return True
+        admission.wait(flow, size_bytes, partial(self._resume, pending))
+        return False
+
+    @staticmethod
+    def _drop_if_abandoned(pending: _PendingProduce) -> bool:
+        """Refuse the remaining batches if their producer has given up; return whether it has.
+
+        The producer resends them, so an append would duplicate them, perhaps after newer records.
+        """
+        connection, request = pending.call.connection, pending.request
+        is_closed = pending.stall_deadline_s is not None and connection.transport.is_closing()
+        if not (is_closed or (pending.expects_ack and connection.is_abandoned())):
+            return False
+        refusal = (ErrorCode.REQUEST_TIMED_OUT, "the client has disconnected", -1, -1, -1)
+        pending.results += [refusal] * (len(request.partitions) - len(pending.results))
+        connection.abort()  # its later requests must not be appended either
+        return True
 
     def _append_all(self, pending: _PendingProduce, *, has_waited: bool = False) -> bool:
         """Append a request's remaining batches; False if it must continue later.
@@ -352,10 +387,12 @@ class ProduceApi:
     def _begin_wait(self, pending: _PendingProduce) -> None:
         """Defer the response, and hold the connection's next requests until `_release`."""
         call = pending.call
+        pending.held_bytes = call.size_bytes
+        self._node.server.decoding_started(pending.held_bytes)
         call.body = b""  # the request has its own copy of the batches
         pending.deferred = DeferredResponse(call)
         call.connection.hold_requests()
-        if pending.request.acks == ACKS_NONE:
+        if not pending.expects_ack:
             self.waiting_without_acks.add(pending)
         self._set_follower_deadline(pending)
 
@@ -432,8 +469,7 @@ class ProduceApi:
             defer(partial(self._resume, pending))
 
     def _resume(self, pending: _PendingProduce, *, has_waited: bool = False) -> None:
-        connection = pending.call.connection
-        is_abandoned = pending.stall_deadline_s is not None and connection.transport.is_closing()
+        is_abandoned = self._drop_if_abandoned(pending)
         if pending.is_grouped and not (pending.results or is_abandoned):
             self._write_group([pending], has_waited=has_waited)
         if not is_abandoned and not self._append_all(pending, has_waited=has_waited):
@@ -444,12 +480,14 @@ class ProduceApi:
     def _release(self, pending: _PendingProduce) -> None:
         """Acknowledge a deferred request when it is due, and serve the connection's next ones."""
         connection = pending.call.connection
+        if pending.held_bytes:
+            self.waiting_without_acks.discard(pending)
+            self._node.server.decoding_ended(pending.held_bytes)
         response = self._acknowledge(pending)
         assert pending.deferred is not None
         if response is not None:
             pending.deferred.respond(response)
         elif pending.request.acks == ACKS_NONE:
-            self.waiting_without_acks.discard(pending)
             pending.deferred.drop()
         connection.release_requests()
         connection.server.flush_soon()
