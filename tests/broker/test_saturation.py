@@ -13,8 +13,11 @@ from rich.console import Console
 
 from streambus_broker.broker import Broker
 from streambus_broker.embedded import EmbeddedBroker
+from streambus_broker.http.local_connection import LocalConnection
 from streambus_broker.network.load import ClientName
+from streambus_broker.network.scheduler import Flow
 from streambus_broker.network.steps import run_to_completion
+from streambus_broker.partitions.append import append
 from streambus_broker.status.reporter import redact
 from streambus_broker.status.saturation import SaturationMonitor
 from streambus_broker.testing import SimulatedCluster
@@ -22,6 +25,9 @@ from streambus_client import Admin, AsyncAdmin, AsyncProducer
 from streambus_client._cli.commands.top import compare, render, take_sample
 from streambus_protocol import (
     BrokerStatusRequest,
+    FetchPartition,
+    FetchRequest,
+    FetchResponse,
     HandshakeRequest,
     HealthRequest,
     ProducePartition,
@@ -84,6 +90,30 @@ def test_a_quiet_producer_passes_bulk_ones_while_the_disk_is_behind(monkeypatch)
             assert "saturated: requests wait for its disk" in str(await admin.cluster_health())
             await asyncio.sleep(8)
             assert "saturated" not in str(await admin.cluster_health())
+
+    cluster.run(program)
+
+
+def test_a_parked_fetch_waits_for_its_turn_and_shrinks_while_others_wait():
+    cluster = SimulatedCluster(seed=1, brokers=1)
+
+    async def program():
+        async with AsyncAdmin(cluster.address, random=cluster.random) as admin:
+            await admin.create_topic("t", partitions=1)
+        broker = cluster.machines[1].broker
+        node, connection = broker.node, LocalConnection(broker, None, "")
+        request = FetchRequest(1000, 1, 8 << 20, (FetchPartition("t", 0, 0, -1, 8 << 20),))
+        parked = asyncio.create_task(connection.request(request, FetchResponse))
+        await asyncio.sleep(0.1)
+        batch = encode_batch([bytes(500_000)], base_timestamp_ms=node.clock_ms())
+        for _ in range(4):
+            append(node, node.replica("t", 0), batch, 1)
+        for credit_s in (1, 0, 0, 0, 0):  # one light flow and four heavy ones
+            node.server.scheduler.defer(Flow(credit_s), bool)
+        node.server.complete_ready_fetches()
+        assert connection.pending
+        responses = await parked, await connection.request(request, FetchResponse)
+        assert [len(each.partitions[0].batches) // len(batch) for each in responses] == [2, 4]
 
     cluster.run(program)
 

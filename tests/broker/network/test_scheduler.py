@@ -90,6 +90,17 @@ def test_nothing_waits_below_saturation(loop):
     assert not loop.ready  # the loop may sleep
 
 
+def test_a_flow_skips_its_turns_only_while_nothing_competes(loop):
+    for flow in Flow(), Flow():
+        loop.request(flow, 0.0001)
+        assert loop.scheduler.sole_flow is flow
+    loop.flood(0.001)
+    assert loop.scheduler.sole_flow is None
+    loop.run(0.1)
+    assert loop.request(flow, 0.0001)
+    assert loop.scheduler.sole_flow is None
+
+
 def test_an_iteration_is_bounded_and_the_backlog_counts_as_saturation(loop):
     served = []
     for index in range(1000):

@@ -387,8 +387,10 @@ def test_large_request_yields_and_is_served_completely(
 
 @pytest.mark.parametrize("partitions", [1, 3])
 def test_a_producer_faster_than_the_disk_waits_and_sees_no_error(
-    tmp_path: Path, partitions: int
+    tmp_path: Path, partitions: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    # Write admission would prevent most stalls.
+    monkeypatch.setattr("streambus_storage.LSMTree.is_near_stall", False)
     with (
         EmbeddedBroker(config_for(tmp_path, memtable_bytes=64 * 1024)) as broker,
         RawClient(broker.address) as client,

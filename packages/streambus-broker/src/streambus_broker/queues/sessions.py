@@ -261,8 +261,10 @@ class PendingFetch:
 
     def _serve(self, partition: SharePartition) -> None:
         if may_deliver := self._may_deliver():
-            began_s = perf_counter()
+            scheduler = self._node.server.scheduler
+            began_s, turn_began_s = perf_counter(), scheduler.steady_s()
             self._collect([partition])
+            scheduler.charge(self._call.connection.flow, scheduler.steady_s() - turn_began_s)
             if (meter := self._call.meter) is not None:  # this runs outside the request's task
                 meter.charge(HANDLER, perf_counter() - began_s, self._node.loop.time())
         if self.results or not may_deliver:

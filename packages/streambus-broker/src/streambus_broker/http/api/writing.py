@@ -68,11 +68,17 @@ class Write:
     async def run(self, prepared: dict[int, list[Batch]]) -> tuple[int, dict[str, object]]:
         """Write the result of `prepare`; return the response's status and JSON."""
         counters = self._gateway.counters
+        scheduler, flow = self._gateway.node.server.scheduler, self._gateway.connection.flow
+
+        async def write(partition: int, batches: list[Batch]) -> None:
+            await scheduler.charged(flow, self._write_partition(partition, batches))
+
         counters.pending_writes += 1
         try:
             async with asyncio.TaskGroup() as group:
                 for partition, batches in prepared.items():
-                    group.create_task(self._write_partition(partition, batches))
+                    await scheduler.wait_for_turn(flow)
+                    group.create_task(write(partition, batches))
                     await asyncio.sleep(0)  # thousands of appends must not block the event loop
         finally:
             counters.pending_writes -= 1
