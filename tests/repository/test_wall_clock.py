@@ -12,7 +12,7 @@ READ = re.compile(
     re.MULTILINE,
 )
 BROKER = {
-    "provides the clock": "clocks.py environment.py embedded.py partitions/node.py testing/",
+    "provides the clock": "environment.py embedded.py partitions/node.py testing/",
     "is given `ClusterClock.arrival_ms`": "log/partition.py",
     "log lines and charts": "broker.py data_directory.py processes/supervisor.py http/history.py",
     "runs without a cluster": "commands/ recovery/directory_reader.py recovery/rewrite.py",
@@ -24,7 +24,7 @@ BROKER = {
     "unique numbers": "partitions/stamps.py processes/layout.py",
 }
 CLIENT = {
-    "provides the clock": "_clock.py _options.py",
+    "provides the clock": "runtime/clocks.py _options.py",
     "the expiry of credentials": "stores/credentials.py",
     "record timestamps and delays": "_aio/_producer _blocking/_producer",
     "ages in reports, and times that users enter": (

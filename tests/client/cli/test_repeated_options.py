@@ -4,6 +4,8 @@ import sys
 
 import pytest
 
+from streambus_broker.commands.flags import Flags
+from streambus_broker.commands.serve import _parser
 from streambus_client._cli import BUILT_IN, PLAIN, find_plugin_commands, run
 from streambus_client._cli._help import parameters, subcommands
 from streambus_client._cli._options import parse_settings
@@ -48,3 +50,11 @@ def test_standalone_migration_command_warns(capsys, monkeypatch):
 def test_repeated_setting_warns(capsys):
     assert parse_settings(["a=1", "b=1", "a=2"], "--config") == {"a": "2", "b": "1"}
     assert f"a {WARNING}" in capsys.readouterr().err
+
+
+def test_serve_warns_only_of_a_replaced_value():
+    line = "--node-id=1 --node-id=2 --rack=a --rack=a --check-config"
+    flags = _parser().parse_args(line.split(), Flags())
+    assert [each.partition(f" {WARNING}")[0] for each in flags.warnings] == ["--node-id"]
+    assert flags.node_id == "2"
+    assert "warnings" not in vars(flags)

@@ -21,10 +21,10 @@ from streambus_client._arguments import (
     validate_int,
 )
 from streambus_client._backoff import BackoffPolicy
-from streambus_client._clock import monotonic, unmocked_ms
 from streambus_client._security import Security, TlsFiles
 from streambus_client._types import Timestamp
 from streambus_client.errors import InvalidArgumentError
+from streambus_client.runtime.clocks import monotonic, unmocked_ms
 from streambus_protocol import ACKS_ALL, ACKS_LEADER, ACKS_NONE, FRAME_BYTES_MAX, Codec
 from streambus_protocol.errors import UnsupportedCodecError
 

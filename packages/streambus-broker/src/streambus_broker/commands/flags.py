@@ -18,21 +18,24 @@ class _HelpFormatter(argparse.HelpFormatter):
 
 
 class Flags(argparse.Namespace):
-    """The values of flags whose defaults are None.
+    """The values of a command's flags.
 
     Attributes:
         warnings: Names each flag whose value a later one has replaced. It is not among `vars`.
     """
 
-    __slots__ = ("warnings",)
+    __slots__ = ("_given", "warnings")
 
     def __init__(self) -> None:
         self.warnings: list[str] = []
+        self._given: set[str] = set()
 
     def __setattr__(self, name: str, value: object) -> None:
-        if getattr(self, name, None) not in (None, value):
-            flag = f"--{name.replace('_', '-')}"
-            self.warnings.append(f"{flag} is given more than once; only the last value is used")
+        if hasattr(self, name):  # argparse sets each default first
+            if name in self._given and getattr(self, name) != value:
+                flag = f"--{name.replace('_', '-')}"
+                self.warnings.append(f"{flag} is given more than once; only the last value is used")
+            self._given.add(name)
         super().__setattr__(name, value)
 
 

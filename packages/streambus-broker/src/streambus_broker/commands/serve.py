@@ -17,7 +17,7 @@ from streambus_broker._compat import RENAMED_SETTINGS
 from streambus_broker._version import BUILD
 from streambus_broker.commands.allocator import share_one_arena
 from streambus_broker.commands.collector import CHECK_S, FullCollections, tune_collector
-from streambus_broker.commands.flags import FlagParser
+from streambus_broker.commands.flags import FlagParser, Flags
 from streambus_broker.commands.supervision import (
     announce,
     notify,
@@ -59,7 +59,7 @@ def run_arguments(arguments: Sequence[str]) -> int:
     gc.disable()  # imports create no garbage; enabled again once the broker is ready
     if assignment := os.environ.pop(ASSIGNMENT_VARIABLE, ""):
         return _run_supervised(assignment, arguments)
-    given = vars(_parser().parse_args(arguments))
+    given = vars(flags := _parser().parse_args(arguments, Flags()))
     try:
         require_supported_system()
     except BrokerError as exc:
@@ -79,7 +79,7 @@ def run_arguments(arguments: Sequence[str]) -> int:
     except ConfigError as exc:
         return _report_config_error(exc)
     log = _capture_library_logs(loaded.config, stream)
-    for warning in loaded.warnings:
+    for warning in (*flags.warnings, *loaded.warnings):
         log.warning("configure", warning)
     try:
         if loaded.config.processes == "1" and not has_processes(loaded.config.data_dir):

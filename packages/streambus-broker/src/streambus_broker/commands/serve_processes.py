@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import gc
-import signal
 from functools import partial
 from typing import TYPE_CHECKING, TextIO
 
@@ -12,9 +11,10 @@ from streambus_broker.commands.supervision import announce, notify, stop_on_sign
 from streambus_broker.config.broker import BrokerConfig, DefaultString
 from streambus_broker.config.processes import AUTO
 from streambus_broker.errors import ConfigError, DataDirectoryError
-from streambus_broker.network.busy_poll import core_count
 from streambus_broker.processes.cores import automatic_count
 from streambus_broker.processes.supervisor import Supervisor
+from streambus_client.runtime.children import keep_exit_codes
+from streambus_client.runtime.resources import core_count
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -45,7 +45,7 @@ def supervise(config: BrokerConfig, log_stream: TextIO, reload: Callable[[], Bro
         stop_on_signals(asyncio.get_running_loop(), supervisor.stop)
         return await supervisor.run(announce, partial(notify, "STOPPING=1"))
 
-    signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # an inherited SIG_IGN discards exit codes
+    keep_exit_codes()
     gc.enable()
     return asyncio.run(run())
 

@@ -14,11 +14,11 @@ import anyio
 
 from streambus_client._aio._pool import AsyncConnectionPool
 from streambus_client._aio._tasks import BackgroundTasks, current_clock, current_loop, start_in_loop
-from streambus_client._clock import monotonic
 from streambus_client._network.discovery import discover_brokers, knows_few_brokers
 from streambus_client._network.metadata import SMALL_CLUSTER_AGE_S_MAX
 from streambus_client._network.operations import Call, LeaderCheck, Operation, Parallel, Session
 from streambus_client.errors import ClientClosedError, ClientError, OtherProcessError, unpicklable
+from streambus_client.runtime.clocks import monotonic
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Hashable

@@ -17,7 +17,6 @@ from streambus_client._arguments import (
     validate_timestamp,
 )
 from streambus_client._callbacks import run_callbacks
-from streambus_client._clock import monotonic
 from streambus_client._network.operations import (
     partition_count,
     refresh_metadata,
@@ -45,6 +44,7 @@ from streambus_client.errors import (
     ClientError,
     RequestTimedOutError,
 )
+from streambus_client.runtime.clocks import monotonic
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence

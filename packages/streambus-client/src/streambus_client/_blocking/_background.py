@@ -27,13 +27,13 @@ from streambus_client._blocking._io_loop import ROUND_S_MAX, Steps, Task, in_io_
 from streambus_client._blocking._produce_exchange import ProduceExchange
 from streambus_client._blocking._signal import Signal, wake
 from streambus_client._callbacks import run_callbacks
-from streambus_client._clock import monotonic
 from streambus_client._network.operations import refresh_metadata
 from streambus_client._producer.encoding import encode_pending
 from streambus_client._producer.pipeline import as_client_error
 from streambus_client._producer.sender import is_acknowledged
 from streambus_client._producer.wakeups import MAINTENANCE, LoopId
 from streambus_client.errors import ClientClosedError, ClientError
+from streambus_client.runtime.clocks import monotonic
 
 if TYPE_CHECKING:
     from collections.abc import Callable

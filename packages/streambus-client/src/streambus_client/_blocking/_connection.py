@@ -21,7 +21,6 @@ from typing import TYPE_CHECKING, Any, NoReturn
 
 from streambus_client._blocking._spin import BusyPoll, may_spin
 from streambus_client._blocking._time_limit import limited_s
-from streambus_client._clock import monotonic
 from streambus_client._network.connection import (
     CLOSED_IN_HANDSHAKE,
     LOGIN_TIMEOUT_S,
@@ -43,6 +42,7 @@ from streambus_client.errors import (
     RecordTooLargeError,
     RequestTimedOutError,
 )
+from streambus_client.runtime.clocks import monotonic
 from streambus_protocol import Transfer, unacknowledged_bytes
 
 if TYPE_CHECKING:

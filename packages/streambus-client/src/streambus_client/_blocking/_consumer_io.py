@@ -16,7 +16,6 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from streambus_client._blocking._pending_fetch import FastFetch, InFlightFetch, Wakeup, select_ready
 from streambus_client._blocking._positions import PositionClient
-from streambus_client._clock import monotonic
 from streambus_client._consumer.fast_fetch import FetchTemplate
 from streambus_client._network.operations import ResponseWait
 from streambus_client.errors import (
@@ -24,6 +23,7 @@ from streambus_client.errors import (
     ConnectionLostError,
     RequestTimedOutError,
 )
+from streambus_client.runtime.clocks import monotonic
 from streambus_protocol import ApiKey, Transfer, plain_fetched
 
 if TYPE_CHECKING:

@@ -13,7 +13,6 @@ from streambus_client._blocking import _finalizers
 from streambus_client._blocking._discovery import Discovery
 from streambus_client._blocking._pool import ConnectionPool
 from streambus_client._blocking._time_limit import limited_s
-from streambus_client._clock import monotonic
 from streambus_client._network.operations import (
     OVERDUE_S,
     RESPONSE_TIMEOUT_S,
@@ -24,6 +23,7 @@ from streambus_client._network.operations import (
     Session,
 )
 from streambus_client.errors import ClientClosedError, ClientError, unpicklable
+from streambus_client.runtime.clocks import monotonic
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Hashable

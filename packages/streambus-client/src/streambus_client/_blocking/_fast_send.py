@@ -8,7 +8,6 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from streambus_client._blocking._time_limit import current_call, limited_s
-from streambus_client._clock import monotonic
 from streambus_client._network.operations import (
     OVERDUE_S,
     connect_timeout_s,
@@ -20,6 +19,7 @@ from streambus_client._network.operations import (
 from streambus_client._producer.core import resolve_partition_count
 from streambus_client._producer.encoding import ProduceTemplate
 from streambus_client.errors import ConnectionLostError, RequestTimedOutError
+from streambus_client.runtime.clocks import monotonic
 from streambus_protocol import ApiKey
 
 if TYPE_CHECKING:

@@ -18,8 +18,8 @@ import warnings
 import weakref
 from typing import Protocol
 
-from streambus_client._clock import monotonic
 from streambus_client._options import EXIT_S
+from streambus_client.runtime.clocks import monotonic
 
 
 class _Client(Protocol):

@@ -14,9 +14,9 @@ from typing import TYPE_CHECKING
 
 from streambus_client._blocking import _finalizers
 from streambus_client._blocking._signal import Signal, is_lock_owned
-from streambus_client._clock import monotonic
 from streambus_client._group.core import GroupCore
 from streambus_client.errors import ClientClosedError
+from streambus_client.runtime.clocks import monotonic
 
 if TYPE_CHECKING:
     from collections.abc import Callable

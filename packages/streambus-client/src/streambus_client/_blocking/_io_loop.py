@@ -28,8 +28,8 @@ from typing import Any, TypeAlias, TypeVar
 
 from streambus_client._blocking._pending_fetch import wait_readable
 from streambus_client._blocking._signal import SharedThread, wake
-from streambus_client._clock import monotonic
 from streambus_client._network.sockets import SelfClosingSocket
+from streambus_client.runtime.clocks import monotonic
 
 T = TypeVar("T")
 Steps: TypeAlias = Generator[tuple[socket.socket | None, float] | None, bool, T]

@@ -8,8 +8,8 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from streambus_client._blocking._member import WORK_CHECK_S, MemberClient
-from streambus_client._clock import monotonic
 from streambus_client.errors import ClientClosedError
+from streambus_client.runtime.clocks import monotonic
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator

@@ -7,8 +7,8 @@ import select
 import socket
 from typing import TYPE_CHECKING
 
-from streambus_client._clock import monotonic
 from streambus_client._network.sockets import SelfClosingSocket
+from streambus_client.runtime.clocks import monotonic
 from streambus_protocol import Transfer
 
 if TYPE_CHECKING:

@@ -23,9 +23,9 @@ from typing import TYPE_CHECKING, Any
 
 from streambus_client._blocking._connection import BlockingConnection
 from streambus_client._blocking._time_limit import current_call, limited_s
-from streambus_client._clock import monotonic
 from streambus_client._network.operations import OVERDUE_S, WriteOutcome
 from streambus_client.errors import ConnectionLostError, RequestTimedOutError
+from streambus_client.runtime.clocks import monotonic
 
 if TYPE_CHECKING:
     from collections.abc import Callable

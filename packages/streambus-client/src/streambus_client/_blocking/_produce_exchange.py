@@ -9,10 +9,10 @@ from __future__ import annotations
 import math
 from typing import TYPE_CHECKING
 
-from streambus_client._clock import monotonic
 from streambus_client._network.operations import NO_RESPONSE
 from streambus_client._producer.pipeline import Pipeline, as_client_error
 from streambus_client.errors import RecordTooLargeError
+from streambus_client.runtime.clocks import monotonic
 
 if TYPE_CHECKING:
     from streambus_client._blocking._connection import BlockingConnection

@@ -20,7 +20,6 @@ from streambus_client._blocking._futures import SendFuture, SendManyFuture
 from streambus_client._blocking._primitives import blocked_thread, process_random
 from streambus_client._blocking._time_limit import limited_s
 from streambus_client._callbacks import run_callbacks
-from streambus_client._clock import monotonic
 from streambus_client._network.operations import (
     partition_count,
     refresh_metadata,
@@ -48,6 +47,7 @@ from streambus_client.errors import (
     ClientError,
     RequestTimedOutError,
 )
+from streambus_client.runtime.clocks import monotonic
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence

@@ -18,7 +18,6 @@ from streambus_client._blocking._fast_send import FastPath, FastPaths
 from streambus_client._blocking._producer_io import SendingClient
 from streambus_client._blocking._signal import is_lock_owned
 from streambus_client._blocking._time_limit import limited_s
-from streambus_client._clock import monotonic
 from streambus_client._network.metadata import STALE_METADATA_CODES
 from streambus_client._network.operations import WriteOutcome
 from streambus_client._producer.core import (
@@ -44,6 +43,7 @@ from streambus_client.errors import (
     RequestTimedOutError,
     error_for,
 )
+from streambus_client.runtime.clocks import monotonic
 from streambus_protocol import FRAME_BYTES_MAX, NO_PRODUCER
 
 if TYPE_CHECKING:

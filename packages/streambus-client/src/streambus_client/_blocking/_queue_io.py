@@ -19,8 +19,8 @@ from streambus_client._arguments import check_function
 from streambus_client._blocking import _finalizers
 from streambus_client._blocking._driver import Client
 from streambus_client._blocking._signal import Signal, is_lock_owned
-from streambus_client._clock import monotonic
 from streambus_client._queue.demand import Run, Worker
+from streambus_client.runtime.clocks import monotonic
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -17,8 +17,8 @@ from __future__ import annotations
 import threading
 from typing import TYPE_CHECKING
 
-from streambus_client._clock import monotonic
 from streambus_client.errors import ClientError
+from streambus_client.runtime.clocks import monotonic
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -14,11 +14,11 @@ Rules:
 
 from __future__ import annotations
 
-import os
 from typing import TYPE_CHECKING
 
-from streambus_client._clock import perf_counter
 from streambus_client._network.sockets import DONT_WAIT
+from streambus_client.runtime.clocks import perf_counter
+from streambus_client.runtime.resources import core_count
 
 if TYPE_CHECKING:
     import socket
@@ -62,8 +62,4 @@ class BusyPoll:
 
 def may_spin() -> bool:
     """Whether busy polling is possible: it needs more than one core, and platform support."""
-    if hasattr(os, "sched_getaffinity"):
-        cores = len(os.sched_getaffinity(0))
-    else:
-        cores = os.cpu_count() or 1
-    return cores > 1 and bool(DONT_WAIT)
+    return core_count() > 1 and bool(DONT_WAIT)

@@ -7,7 +7,7 @@ import threading
 from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
-from streambus_client._clock import monotonic
+from streambus_client.runtime.clocks import monotonic
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

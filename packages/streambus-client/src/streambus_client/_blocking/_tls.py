@@ -10,8 +10,8 @@ from __future__ import annotations
 import ssl
 from typing import TYPE_CHECKING
 
-from streambus_client._clock import monotonic
 from streambus_client._network.sockets import NO_TLS, SelfClosingSocket, tls_reason
+from streambus_client.runtime.clocks import monotonic
 
 if TYPE_CHECKING:
     import socket

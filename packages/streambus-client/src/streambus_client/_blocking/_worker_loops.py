@@ -12,9 +12,9 @@ from typing import TYPE_CHECKING
 from streambus_client._blocking._pending_fetch import Wakeup
 from streambus_client._blocking._primitives import acquire_contended, caller_id
 from streambus_client._blocking._worker_pool import WorkerPool
-from streambus_client._clock import monotonic
 from streambus_client._group.failure_log import log_unfinished
 from streambus_client._group.hazards import reset_output
+from streambus_client.runtime.clocks import monotonic
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator

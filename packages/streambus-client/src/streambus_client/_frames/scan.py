@@ -17,7 +17,6 @@ from typing import TYPE_CHECKING, Any
 
 import pyarrow as pa
 
-from streambus_client._clock import monotonic
 from streambus_client._codecs.topic import Nullable, Topic
 from streambus_client._consumer.bounded_read import BoundedRead, deleted_error
 from streambus_client._frames.columns import adapt, chunks_of
@@ -26,6 +25,7 @@ from streambus_client._frames.shapes import MIXED
 from streambus_client._typed.decoder import Decoder
 from streambus_client._types import TopicPartition
 from streambus_client.errors import ClientError, RequestTimedOutError
+from streambus_client.runtime.clocks import monotonic
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Iterator

@@ -3,8 +3,10 @@
 Its modules are internal, and may change in any release:
 
 - ``children``: the contract between a supervisor and its child processes.
+- ``clocks``: clocks that a test's frozen time does not stop.
 - ``metrics``: Prometheus' text format.
 - ``probes``: the HTTP server for a supervisor's health and metrics.
+- ``resources``: the usable CPUs and memory.
 
 This package imports none of them, to keep start-up short.
 """

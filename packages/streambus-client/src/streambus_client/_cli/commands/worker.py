@@ -3,7 +3,6 @@
 import asyncio
 import math
 import os
-from contextlib import suppress
 from enum import StrEnum
 from itertools import chain
 from pathlib import Path
@@ -24,6 +23,7 @@ from streambus_client._worker.sources import Sources
 from streambus_client._worker.watcher import Watcher
 from streambus_client.errors import ClientError
 from streambus_client.inputs import options
+from streambus_client.runtime.resources import core_count, cpu_quota
 
 
 class _Order(StrEnum):
@@ -243,9 +243,4 @@ def _parse_http(text: str) -> Address:
 
 
 def _cpu_count() -> int:
-    """The usable CPUs. A container sees all those of its host, so its quota counts too."""
-    count = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count()
-    with suppress(OSError, ValueError), open("/sys/fs/cgroup/cpu.max", "rb") as file:
-        quota, period = map(int, file.read().split())
-        count = min(count or 1, math.ceil(quota / period))
-    return min(count or 1, WORKERS_MAX)
+    return math.ceil(min(core_count(), cpu_quota(Path("/")), WORKERS_MAX))

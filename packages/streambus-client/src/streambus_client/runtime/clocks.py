@@ -3,6 +3,7 @@
 freezegun replaces the functions of the ``time`` module, and every module attribute that refers to
 one of them. A second instance of that module has its own function objects, which cost no more to
 call. Timeouts use these; timestamps use the ordinary wall clock, and so follow the test.
+time-machine changes only the wall clock, in all instances.
 """
 
 from __future__ import annotations
@@ -22,6 +23,7 @@ BuiltinImporter.exec_module(_time)
 
 monotonic: Callable[[], float] = _time.monotonic
 perf_counter: Callable[[], float] = _time.perf_counter
+perf_counter_ns: Callable[[], int] = _time.perf_counter_ns
 _time_ns: Callable[[], int] = _time.time_ns
 
 
