@@ -7,6 +7,7 @@ from mkdocs.structure.files import File, Files
 FOLDER = "reference/python"
 MODULES = (
     "streambus_client",
+    "streambus_client.django",
     "streambus_client.errors",
     "streambus_client.inputs.documents",
     "streambus_client.inputs.environment",

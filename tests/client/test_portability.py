@@ -31,7 +31,7 @@ LIBRARY = """
 import importlib, pkgutil, streambus_client
 from streambus_client import Admin, AsyncProducer, Consumer, Producer
 for module in pkgutil.walk_packages(streambus_client.__path__, "streambus_client."):
-    if "__main__" not in module.name and ".testing" not in module.name:
+    if not any(each in module.name for each in ("__main__", ".testing", ".django._child")):
         importlib.import_module(module.name)
 address = sys.argv[1]
 with Admin(address) as admin:

@@ -54,6 +54,7 @@ def record(target):
         libraries = (
             "confluent-kafka",
             "deltalake",
+            "django-tasks",
             "pyarrow",
             "psycopg[binary]",
             "cronsim",

@@ -1,0 +1,161 @@
+"""The task backend: writes each task to its queue's topic, directly or through an outbox."""
+
+from __future__ import annotations
+
+import os
+import sys
+import uuid
+from contextlib import suppress
+from typing import Any
+
+from django.apps import apps
+from django.core.exceptions import ImproperlyConfigured
+from django.utils import timezone
+
+from streambus_client import Producer, Retry, Security, errors
+from streambus_client._addresses import parse_addresses
+from streambus_client._cli._registry import BROKERS_VARIABLE
+from streambus_client._tracing import load_propagator
+from streambus_client.django._api import BaseTaskBackend, signals
+from streambus_client.django._message import Message, new_result
+
+_OPTIONS: dict[str, tuple[type, ...]] = {
+    "BROKERS": (str,),
+    "PREFIX": (str,),
+    "TIMEOUT": (int, float),
+    "RETRY": (Retry,),
+    "OUTBOX": (str,),
+}
+_producers: dict[tuple[str, float, bool], Producer] = {}
+"""Shared, because Django creates a backend for each thread, and under ASGI for each request."""
+
+
+class TaskBackend(BaseTaskBackend):  # type: ignore[misc]  # Django has no annotations
+    """Enqueues Django's tasks on StreamBus queues. It has no priorities and stores no results.
+
+    Args:
+        alias: the backend's key in the setting ``TASKS``.
+        params: its value. The ``OPTIONS`` are ``BROKERS``, ``PREFIX``, ``TIMEOUT``, ``RETRY`` and
+            ``OUTBOX``; the guide to Django describes them.
+
+    Raises:
+        ImproperlyConfigured: an option is unknown or invalid.
+    """
+
+    supports_async_task = True
+    supports_defer = True
+    supports_get_result = False
+    supports_priority = False
+
+    def __init__(self, alias: str, params: dict[str, Any]) -> None:
+        super().__init__(alias, params)
+        for name, value in self.options.items():
+            if name not in _OPTIONS:
+                raise self._invalid(name, f"is unknown; the options are {', '.join(_OPTIONS)}")
+            if not isinstance(value, _OPTIONS[name]):
+                raise self._invalid(name, f"is {value!r}; use a {_OPTIONS[name][-1].__name__}")
+        default_brokers = os.environ.get(BROKERS_VARIABLE) or "127.0.0.1:9092"
+        self._brokers: str = self.options.get("BROKERS", default_brokers)
+        self._prefix: str = self.options.get("PREFIX", "django.")
+        self._timeout_s: float = self.options.get("TIMEOUT", 5)
+        self._outbox: str | None = self.options.get("OUTBOX")
+        self.supports_defer = self._outbox is None
+        if not self._timeout_s > 0:
+            raise self._invalid("TIMEOUT", "must be a positive number of seconds")
+        try:
+            parse_addresses(self._brokers)
+        except ValueError as error:
+            raise self._invalid("BROKERS", f"is invalid: {error}") from None
+
+    def _invalid(self, option: str, problem: str) -> Exception:
+        error: Exception = ImproperlyConfigured(f"TASKS[{self.alias!r}]: {option} {problem}")
+        return error
+
+    def enqueue(self, task: Any, args: Any, kwargs: Any) -> Any:
+        """Store a task durably, or add it to the outbox within the current transaction.
+
+        Returns:
+            A ``TaskResult`` with the status ``READY``, which cannot be refreshed.
+
+        Raises:
+            InvalidTask: the task needs an unsupported feature, or workers cannot import it.
+            TypeError: the arguments are not JSON values, or the task does not take them.
+            InvalidDelayError: ``run_after`` is beyond the topic's ``delay_ms_max``.
+            ClientError: the brokers did not acknowledge the task within ``TIMEOUT``, or refused
+                it. If the error's ``maybe_written`` is set, the task may still run.
+        """
+        self.validate_task(task)
+        result = new_result(task, uuid.uuid4().hex, args, kwargs, self.alias, timezone.now())
+        message = Message.of(result)
+        if self._outbox is not None:
+            self._insert(message)
+        else:
+            try:
+                self._send(message)
+            except (errors.TopicNotFoundError, errors.InvalidDelayError):
+                with suppress(errors.NotAllowedError):  # the second send reports what is missing
+                    self._create_queue(message.queue_name)
+                self._send(message)
+        signals.task_enqueued.send(type(self), task_result=result)
+        return result
+
+    def _topic(self, queue_name: str) -> str:
+        """The name of both the topic and the StreamBus queue."""
+        return ("" if self._outbox is None else "outbox.event.") + self._prefix + queue_name
+
+    def _send(self, message: Message) -> None:
+        delay_ms = None
+        if message.run_after is not None:
+            delay_ms = max(0, message.run_after.timestamp() - timezone.now().timestamp()) * 1000
+        topic, value = self._topic(message.queue_name), message.encode().encode()
+        self._producer().send(topic, value, delay_ms=delay_ms, timeout=self._timeout_s)
+
+    def _producer(self) -> Producer:
+        key = self._brokers, self._timeout_s, is_traced()
+        if key not in _producers:  # no lock, which a fork could inherit while it is held
+            producer = Producer(
+                self._brokers,
+                delivery_timeout_ms=self._timeout_s * 1000,
+                client_id="streambus-django",
+                tracing=is_traced(),
+                security=Security.chosen(),
+            )
+            if _producers.setdefault(key, producer) is not producer:
+                producer.close()
+        return _producers[key]
+
+    def _insert(self, message: Message) -> None:
+        try:
+            model = apps.get_model(self._outbox)
+        except (LookupError, ValueError):
+            raise self._invalid("OUTBOX", "must name an installed model, as APP.MODEL") from None
+        if model._meta.get_field("payload").get_internal_type() != "TextField":
+            raise self._invalid("OUTBOX", "must name a model whose payload is a TextField")
+        if is_traced():
+            load_propagator().inject(message.trace)
+        model._default_manager.create(
+            aggregatetype=self._prefix + message.queue_name,
+            aggregateid=message.id,
+            payload=message.encode(),
+        )
+
+    def _create_queue(self, queue_name: str, *, update: bool = False) -> None:
+        """Create a missing queue. With ``update``, also apply ``RETRY`` to an existing one."""
+        from streambus_client import Admin  # slow to import
+
+        name, retry = self._topic(queue_name), self.options.get("RETRY")
+        timeout_ms, security = self._timeout_s * 1000, Security.chosen()
+        with Admin(self._brokers, request_timeout_ms=timeout_ms, security=security) as admin:
+            try:
+                exists = admin.describe_queue(name).partition_count > 0
+            except errors.GroupNotFoundError:
+                exists = False
+            if not exists:
+                admin.create_queue(name, name, retry=retry, dead_letters=f"{name}.dead")
+            elif update and retry is not None:
+                admin.create_queue(name, name, retry=retry)
+
+
+def is_traced() -> bool:
+    """Whether the application uses OpenTelemetry."""
+    return "opentelemetry.trace" in sys.modules

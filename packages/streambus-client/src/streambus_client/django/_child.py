@@ -1,0 +1,9 @@
+"""The first module that a worker's child imports. The application's hooks may import models."""
+
+import django
+
+from streambus_client.django._jobs import connections, report_failure, run_task
+
+__all__ = ["connections", "report_failure", "run_task"]
+
+django.setup()

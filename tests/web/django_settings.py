@@ -1,0 +1,13 @@
+"""The settings of the project in which test_django_backend.py runs its tasks."""
+
+from streambus_client import Retry
+
+BACKEND = "streambus_client.django.TaskBackend"
+DATABASES = {"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": "database"}}
+INSTALLED_APPS = ["django.contrib.contenttypes", "streambus_client.django"]
+OPTIONS = {"RETRY": Retry(2, wait_ms=10), "TIMEOUT": 60}
+TASKS = {
+    "default": {"BACKEND": BACKEND, "QUEUES": ["default", "mail"], "OPTIONS": OPTIONS},
+    "any": {"BACKEND": BACKEND, "QUEUES": [], "OPTIONS": {**OPTIONS, "PREFIX": "any."}},
+    "outbox": {"BACKEND": BACKEND, "OPTIONS": {"OUTBOX": "shop.Missing"}},
+}

@@ -1,0 +1,63 @@
+"""The example applications, under their web servers and with PostgreSQL."""
+
+import pytest
+
+from streambus_broker import EmbeddedBroker
+from tests.support.ports import free_ports
+from tests.support.postgres import Postgres, find_programs
+from tests.web.shop import Shop, collector, paths_with_jobs
+
+pytestmark = pytest.mark.skipif(not find_programs(), reason="needs PostgreSQL")
+REFUSE_13 = """
+create function refuse() returns trigger language plpgsql as $$ begin raise 'refused'; end $$;
+create constraint trigger refuse after insert on {} initially deferred
+    for each row when (new.id = 13) execute function refuse()
+"""
+
+
+@pytest.mark.parametrize(
+    ("name", "table", "topic"),
+    [
+        ("django_shop", "shop_order", "outbox.event.django.default"),
+        ("fastapi_shop", "orders", "outbox.event.charges"),
+    ],
+    ids=["django", "fastapi"],
+)
+def test_every_committed_order_gets_its_jobs(tmp_path, name, table, topic):
+    def mail(number):
+        shop.wait(lambda: shop.request("POST", f"/orders/{number}/receipt") == 202, "a receipt")
+        shop.wait_for(f"select charged and mailed from {table} where id = {number}", True)
+
+    broker = EmbeddedBroker(data_dir=str(tmp_path / "data"), listen=f"127.0.0.1:{free_ports(1)[0]}")
+    with Postgres() as postgres, broker, collector() as (environment, spans):
+        environment["STREAMBUS_BROKERS"] = broker.address
+        with Shop(name, tmp_path / name, postgres.url(), environment) as shop:
+            shop.environment["PATH"] += f":{postgres.programs}"
+            shop.set_up()
+            shop.start("worker")
+            shop.start("web")
+            assert [shop.request("PUT", "/orders/1") for _ in range(2)] == [200, 200]
+            mail(1)
+
+            shop.query(REFUSE_13.format(table))  # the commit fails, after the outbox's insert
+            assert shop.request("PUT", "/orders/13") == 500
+
+            broker.stop()
+            postgres.stop()
+            postgres.start()
+            assert shop.request("PUT", "/orders/2") == 200
+            assert shop.request("POST", "/orders/2/receipt") == 503
+            broker.start()
+            mail(2)
+
+            if name == "django_shop":
+                shop.stop("web")
+                shop.commands["web"] = f"uvicorn shop.asgi:application --port {shop.port}"
+                shop.start("web")
+            assert shop.request("PUT", "/orders/3") == 200
+            mail(3)
+            assert len(broker.records(topic)) == 3
+            if name == "django_shop":
+                paths = {f"/orders/{each}{end}" for each in (1, 2, 3) for end in ("", "/receipt")}
+                shop.wait(lambda: paths_with_jobs(spans) == paths, "the traces")
+            shop.stop("worker")
