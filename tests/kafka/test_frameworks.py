@@ -1,8 +1,11 @@
-"""Faust, Quix Streams and FastStream, unchanged. Their pins conflict, so each has its own venv."""
+"""Faust, Quix Streams, FastStream and Celery. Their pins conflict, so each has its own venv."""
 
 from __future__ import annotations
 
+import json
+import shutil
 import sys
+import time
 from contextlib import ExitStack
 from pathlib import Path
 
@@ -12,6 +15,8 @@ from streambus_protocol import BatchFlags, kafka
 from streambus_protocol.kafka.messages.metadata import MetadataRequest
 from streambus_protocol.kafka.messages.offset_fetch import OffsetFetchRequest
 from tests.kafka.conftest import ON_REQUEST, Site, run
+from tests.repository.conftest import ROOT
+from tests.repository.test_guides import ADDRESS, BLOCK
 from tests.support.kafka_client import KafkaClient
 
 pytestmark = ON_REQUEST
@@ -89,3 +94,35 @@ def test_faststream_resumes_at_its_committed_offset(site: Site, backend: str) ->
     for _ in range(2):
         process(site, (*command, backend), "copy")
     site.expect(site.fed)
+
+
+def from_guide(site: Site, index: int, name: str) -> None:
+    text = (ROOT / "docs/kafka/frameworks.md").read_text(encoding="utf-8")
+    (site.folder / name).write_text(BLOCK.findall(text)[index].replace(ADDRESS, site.kafka))
+
+
+def test_celery_runs_the_chain_of_the_guide(site: Site) -> None:
+    python, *_ = install(site, "", "celery[sqlalchemy]==5.*", "confluent-kafka")
+    from_guide(site, 0, "tasks.py")
+    worker = site.start(python, "-m", "celery", "-A", "tasks", "worker")
+    try:
+        assert run(python, "tasks.py", folder=site.folder) == "13\n"
+    finally:
+        worker.stop()
+
+
+def test_quix_streams_keeps_an_open_window_through_a_kill(site: Site) -> None:
+    python, *_ = install(site, "", "quixstreams==3.*")
+    from_guide(site, 1, "windows.py")
+    start_ms = 60_000 * (int(time.time()) // 60 - 5)
+    for count, seconds in enumerate([(0, 1, 2, 60, 61), (62, 63, 120)], 1):
+        for second in seconds:
+            site.producer.send("input", b"{}", key="ann", timestamp_ms=start_ms + 1000 * second)
+        program = site.start(python, "windows.py")
+        site.wait(lambda count=count: len(site.output()) >= count, "a closed window")
+        program.kill()
+        shutil.rmtree(site.folder / "state")
+    assert list(map(json.loads, site.output())) == [
+        {"start": start_ms, "end": start_ms + 60_000, "clicks": 3},
+        {"start": start_ms + 60_000, "end": start_ms + 120_000, "clicks": 4},
+    ]
