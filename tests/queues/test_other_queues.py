@@ -1,9 +1,12 @@
 """Joining warns if it adds a second queue to a topic, and can be forbidden to add any."""
 
+import io
+
 import pytest
 
 from streambus_client import AsyncQueueConsumer
 from streambus_client.errors import GroupNotFoundError
+from streambus_protocol import SHARE_KIND
 from tests.queues.raw import simulate
 
 
@@ -48,3 +51,20 @@ def test_forbidden_join_fails_until_the_queue_exists_with_its_topic(create):
             assert allowed.health().state == "reading"
 
     simulate(scenario, brokers=1, auto_create_queues=not create)
+
+
+def test_broker_warns_of_each_further_share_group_whichever_coordinates_it():
+    log = io.StringIO()
+
+    async def scenario(world):
+        cluster = world.cluster
+        for machine in cluster.machines.values():
+            machine.broker._sink._stream = log
+        for name in "abcda":
+            member = AsyncQueueConsumer(cluster.address, "jobs", group=name, random=cluster.random)
+            member._core.membership._kind = SHARE_KIND  # as the Kafka listener joins
+            async with member:
+                await member.poll(timeout=1)
+
+    simulate(scenario)
+    assert log.getvalue().count("a share group is new on a topic") == 3

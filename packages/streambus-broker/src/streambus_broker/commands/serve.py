@@ -70,6 +70,7 @@ def run_arguments(arguments: Sequence[str]) -> int:
         loaded = load_config(path, os.environ, given)
     except ConfigError as exc:
         return _report_config_error(exc)
+    loaded.warnings.extend(flags.warnings)
     if only_checks:
         return _check(loaded)
     raise_descriptor_limit()
@@ -79,7 +80,7 @@ def run_arguments(arguments: Sequence[str]) -> int:
     except ConfigError as exc:
         return _report_config_error(exc)
     log = _capture_library_logs(loaded.config, stream)
-    for warning in (*flags.warnings, *loaded.warnings):
+    for warning in loaded.warnings:
         log.warning("configure", warning)
     try:
         if loaded.config.processes == "1" and not has_processes(loaded.config.data_dir):

@@ -17,7 +17,6 @@ Rules:
 
 from __future__ import annotations
 
-import os
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
@@ -77,10 +76,3 @@ class BusyPoll:
         self.may_begin = True
         if self.last_ns == self._began_ns:
             self._backoff_count = BACKOFF_REQUESTS
-
-
-def core_count() -> int:
-    """How many cores this process may use."""
-    if hasattr(os, "sched_getaffinity"):
-        return len(os.sched_getaffinity(0))
-    return os.cpu_count() or 1

@@ -12,7 +12,7 @@ from streambus_broker.config.addresses import join_address, split_address
 from streambus_broker.config.listeners import DEFAULT, KAFKA
 from streambus_broker.errors import AddressInUseError, ConfigError, SettingError
 from streambus_broker.network.admission import ConnectionQuotas, IncomingConnection
-from streambus_broker.network.busy_poll import BusyPoll, core_count
+from streambus_broker.network.busy_poll import BusyPoll
 from streambus_broker.network.coalescing import RequestCoalescer
 from streambus_broker.network.connection import Connection, Route
 from streambus_broker.network.descriptors import descriptors_for_connections
@@ -22,6 +22,7 @@ from streambus_broker.network.load import ClientName, ClientTimes
 from streambus_broker.network.memory import SMALL_BYTES, MemoryBudget
 from streambus_broker.network.scheduler import FairScheduler
 from streambus_broker.security.principal import BROKER, principal_of, user_of
+from streambus_client.runtime.resources import core_count
 from streambus_protocol import FRAME_BYTES_MAX
 
 if TYPE_CHECKING:
