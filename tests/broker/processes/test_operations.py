@@ -17,7 +17,8 @@ from streambus_broker import EmbeddedBroker
 from streambus_broker.config.addresses import split_address
 from streambus_broker.config.processes import process_node_id
 from streambus_broker.demo.cluster import local_addresses
-from streambus_client import Admin, Producer, Security
+from streambus_broker.demo.server import BrokerDiedError
+from streambus_client import Admin, Producer, Security, TopicPartition
 from streambus_client.errors import BrokerError
 from streambus_storage import LSMTree
 from tests.broker.processes.service import (
@@ -168,7 +169,10 @@ def test_repair_loses_only_the_damaged_records(service, count):
     fill(service, count)
     value = os.urandom(50_000)
     with Admin(service.address) as admin, Producer(service.address) as producer:
-        admin.create_topic("damaged", partitions=1, replication_factor=count)
+        admin.create_topic("damaged", partitions=1)
+        replicas = [process_node_id(1, index) for index in range(count)]  # as during a move
+        admin.reassign({TopicPartition("damaged", 0): replicas})
+        wait_until(lambda: len(admin.describe_topic("damaged").partitions[0].in_sync) == count)
         for each in (b"first", value, b"last"):
             producer.send("damaged", each)
     assert service.stop() == 0
@@ -186,11 +190,13 @@ def test_repair_loses_only_the_damaged_records(service, count):
 @pytest.mark.parametrize("is_copied", [False, True])
 def test_recover_keeps_tiered_records(service, copy, count, tmp_path, is_copied):
     def wait_offloaded(end):
-        def starts():
-            return [each.local_start for each in admin.describe_tiering().partitions]
+        def sizes():
+            return [
+                (each.end_offset, each.local_bytes) for each in admin.describe_tiering().partitions
+            ]
 
         with Admin(service.address) as admin:
-            wait_until(lambda: starts() == [end] * PARTITIONS, pause_s=0.5)
+            wait_until(lambda: sizes() == [(end, 0)] * PARTITIONS, pause_s=0.5)
 
     flags = "--tier-segment-bytes", 1, "--tier-local-delay-ms", 0, "--retention-check-ms", 500
     store = tmp_path / "tier"
@@ -254,5 +260,30 @@ def test_host_with_its_own_cluster_refuses_to_join_another(service, count):
         assert service.server.wait_for_exit(60) == 1
     service.server.stop()
     assert "belongs to another one" in service.log()[-1]["event"]
+    service.start()
+    assert_resumes(service)
+
+
+@drill
+@pytest.mark.parametrize("older", ["meta", "meta data", "processes/1"])
+def test_recover_joins_folders_that_were_copied_at_different_times(service, copy, count, older):
+    fill(service, count)
+    assert service.stop() == 0
+    shutil.copytree(service.data, copy.data)
+    service.start()
+    command(service, "topic", "create", "later")
+    assert service.stop() == 0
+    for name in older.split() if count > 1 else older.replace("processes/1", "data").split():
+        shutil.rmtree(service.data / name)
+        shutil.copytree(copy.data / name, service.data / name)
+    if count > 1 and "meta" in older:
+        with pytest.raises(BrokerDiedError, match=r"streambus recover \S+ --force"):
+            service.start()
+        service.server.stop()
+    elif count > 1:
+        service.start()
+        wait_for_problems(service, lambda codes: "partition_offline" in codes)
+        assert service.stop() == 0
+    command(service, "recover", service.data, "--force", "--yes")
     service.start()
     assert_resumes(service)

@@ -31,6 +31,7 @@ from streambus_broker.network.listener import bind
 from streambus_broker.processes.channel import Exit, Growth, GrowthCheck
 from streambus_broker.processes.child import CHECK_S, Child
 from streambus_broker.processes.layout import Layout, Target
+from streambus_broker.processes.metadata_check import check_metadata
 from streambus_broker.processes.settings import BOUND, addresses, check_count, process_settings
 from streambus_broker.telemetry.health import ProcessState
 from streambus_broker.telemetry.logs import LogSink
@@ -67,7 +68,7 @@ class Supervisor:
 
     Raises:
         ConfigError: There are not enough ports or node ids.
-        StoredStateError: The directory is incomplete, or of a later format.
+        StoredStateError: The directory is incomplete, inconsistent, or of a later format.
         OSError: The directory cannot be read.
     """
 
@@ -99,6 +100,7 @@ class Supervisor:
         check_count(config, max(self._existing | self._unstarted) + 1)
         if not (config.join or "," in config.voters):
             self._layout.check_complete()
+        check_metadata(config.node_id, folders)
         if count is None and self._count > 1:
             event = (
                 f"the data directory keeps its {self._count} processes; --processes changes that"
