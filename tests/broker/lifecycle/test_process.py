@@ -89,6 +89,7 @@ def test_a_kill_loses_nothing_that_was_acknowledged(tmp_path: Path) -> None:
         (["--data-dir", "/dev/null/x"], 1, "/dev/null/x"),
     ],
 )
+@pytest.mark.usefixtures("each_process_count")
 def test_failed_start_reports_the_reason(
     tmp_path: Path, flags: list[str], code: int, said: str
 ) -> None:

@@ -11,14 +11,14 @@ import sys
 import threading
 from typing import TYPE_CHECKING
 
+import pytest
+
 from streambus_broker.commands.supervision import notify
+from streambus_broker.demo.cluster import local_addresses
 from streambus_client import Admin
-from tests.support.ports import free_ports
 
 if TYPE_CHECKING:
     from pathlib import Path
-
-    import pytest
 
 TIMEOUT_S = 60
 SERVE = [sys.executable, "-m", "streambus_client", "serve", "--listen", "127.0.0.1:0"]
@@ -29,6 +29,7 @@ def address_of(line: bytes) -> str:
     return line.decode().split()[-1]
 
 
+@pytest.mark.usefixtures("each_process_count")
 def test_systemd_is_notified_and_sighup_is_ignored(tmp_path: Path) -> None:
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as supervisor:
         supervisor.bind(str(tmp_path / "notify"))
@@ -54,8 +55,9 @@ def test_systemd_is_notified_and_sighup_is_ignored(tmp_path: Path) -> None:
                 broker.kill()
 
 
+@pytest.mark.usefixtures("each_process_count")
 def test_a_broker_serves_although_its_output_is_on_a_full_disk(tmp_path: Path) -> None:
-    address = f"127.0.0.1:{free_ports(1)[0]}"
+    [address] = local_addresses(1, consecutive=2)
     command = [*SERVE[:-1], address, "--http", "off", "--data-dir", str(tmp_path)]
     with open("/dev/full", "wb") as full, subprocess.Popen(command, stdout=full) as broker:
         try:
@@ -72,6 +74,7 @@ def hear_hangups() -> None:
     signal.signal(signal.SIGHUP, signal.SIG_DFL)
 
 
+@pytest.mark.usefixtures("each_process_count")
 def test_closed_terminal_stops_a_broker_gracefully(tmp_path: Path) -> None:
     terminal, inside = pty.openpty()
     with subprocess.Popen(
