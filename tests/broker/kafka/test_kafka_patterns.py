@@ -6,6 +6,7 @@ import random
 import re
 
 import pytest
+import re2
 
 from streambus_broker.kafka.patterns import Pattern, PatternError
 
@@ -58,8 +59,34 @@ def test_malicious_pattern_terminates() -> None:
 @pytest.mark.parametrize(
     "text",
     ["(", ")", "a)", "[", "[a", "*a", "a**b|*", "a{3,1}", r"(a)\1", "(?=a)", "[z-a]",
-     "((((a{99}){99}){99}){99})", "\\", "a{1001}"],
+     "((((a{99}){99}){99}){99})", "\\", "a{1001}", "a)(b", "(?i)" + r"\PL" * 33],
 )  # fmt: skip
 def test_invalid_pattern_is_refused(text: str) -> None:
     with pytest.raises(PatternError):
         Pattern(text)
+
+
+PIECES = r"""a b A 1 é - - . _ & && ~~ # , [ [ [^ ] ] ( ) ) (?: (?i: (?i)a (?s). (?P<n> (?= | * + ?
+    { } {2} {1,} {,2} {01} ^ $ \A \z \b \d \D \w \W \s \S \pL \p{^Lu} \PN [:alpha:] [:^digit:] \Qa.
+    \E \. \- \_ \< \\ \] \x61 \x{41} \141 \1 \n \a \e \Z""".split()  # noqa: SIM905 - a long list
+NAMES = ["", *"abksA1é-._&<]{\r\n", "aa", "ab", "a.", "a-", "a1", "Aa", "aé", "a{,2}"]
+
+
+def test_patterns_agree_with_re2():
+    rng, options, differences = random.Random(1), re2.Options(), []
+    options.log_errors = False
+    for _ in range(3000):
+        text = rng.choice(["%s", "[%s]"]) % "".join(rng.choices(PIECES, k=rng.randint(1, 4)))
+        results = []
+        for matcher in (lambda t: re2.compile(t, options).fullmatch, lambda t: Pattern(t).matches):
+            try:
+                results.append(list(filter(matcher(text), NAMES)))
+            except (re2.error, PatternError):
+                results.append(None)
+        if results[0] != results[1]:
+            differences.append((text, *results))
+    assert not differences, "\n".join(map(str, differences[:20]))
+
+
+def test_a_long_list_of_topics_fits():
+    assert Pattern("|".join(f"shop{n}.orders.*" for n in range(1000))).matches("shop999.orders.eu")

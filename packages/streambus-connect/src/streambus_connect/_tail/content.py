@@ -9,6 +9,7 @@ import zipfile
 from importlib import import_module
 from typing import TYPE_CHECKING
 
+from streambus_connect._tail.lz4_file import MAGIC, Lz4File
 from streambus_connect.errors import ConnectError
 
 if TYPE_CHECKING:
@@ -20,7 +21,6 @@ _MODULES = {
     (b"\x1f\x8b",): "gzip",
     (b"BZh",): "bz2",
     (b"\xfd7zXZ",): "lzma",
-    (b"\x04\x22\x4d\x18",): "lz4.frame",
     # pzstd begins with a skippable frame.
     (b"\x28\xb5\x2f\xfd", b"\x50\x2a\x4d\x18"): (
         "compression.zstd" if sys.version_info >= (3, 14) else "backports.zstd"
@@ -39,11 +39,13 @@ def plain_name(path: str) -> str:
     return path.rpartition(".")[0] if path.endswith(COMPRESSED) else path
 
 
-def _decompress(raw: IO[bytes]) -> IO[bytes]:
+def _decompress(raw: IO[bytes]) -> IO[bytes] | Lz4File:
     """Select the format by content, since logrotate can name any compressor's output ``.gz``."""
     raw.seek(0)
     if not (start := os.pread(raw.fileno(), 8, 0)):
         return raw
+    if start.startswith(MAGIC):
+        return Lz4File(raw)
     if start.startswith(b"PK"):
         with zipfile.ZipFile(raw) as archive:
             members = [each for each in archive.infolist() if not each.is_dir()]
@@ -63,7 +65,7 @@ class Archive:
     def __init__(self, path: str, descriptor: int) -> None:
         self._path = path
         self._raw = os.fdopen(descriptor, "rb", closefd=False)
-        self._stream: IO[bytes] | None = None
+        self._stream: IO[bytes] | Lz4File | None = None
         self._head = self._window = b""
         self._start = 0  # of the window, which ends at the stream's position
 
@@ -81,11 +83,14 @@ class Archive:
                 self._head = self._window = self._stream.read(SAMPLE_BYTES)
             return self._read(self._stream, offset, offset + size)
         except Exception as error:  # each library has its own classes for damaged input
+            if self._stream and self._stream is not self._raw:
+                self._stream.close()
+            self._stream, self._start = None, 0  # its position is unknown, so the next read rewinds
             if isinstance(error, OSError) and error.errno not in (None, errno.EINVAL):
                 raise  # EINVAL comes from a seek to a damaged offset in a zip file
             raise UnsupportedFileError(f"{self._path} cannot be decompressed ({error})") from error
 
-    def _read(self, stream: IO[bytes], offset: int, stop: int) -> bytes:
+    def _read(self, stream: IO[bytes] | Lz4File, offset: int, stop: int) -> bytes:
         if stop <= SAMPLE_BYTES:
             return self._head[offset:stop]
         start, end = max(offset - SAMPLE_BYTES, 0), self._start + len(self._window)
