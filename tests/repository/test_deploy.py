@@ -1,25 +1,27 @@
-"""Run the files in ``deploy``: the unit's command, and the container's steps."""
+"""The units' commands and the image's settings; tests/deploy/test_images.py runs the images."""
 
 from __future__ import annotations
 
-import json
 import os
 import re
-import shlex
 import shutil
 import socket
 import subprocess
 import sys
-import time
 import tomllib
 from typing import TYPE_CHECKING
 
 import pytest
+from cryptography import x509
+from typer.testing import CliRunner
 
 from streambus_broker.commands.probe import probe
+from streambus_broker.commands.security import app
 from streambus_broker.config.loader import load_config
+from streambus_client import Security
+from streambus_client.errors import InvalidArgumentError
 from tests.repository.conftest import ROOT
-from tests.repository.test_distributions import UV, run, wheel_of
+from tests.repository.test_distributions import run
 from tests.support.ports import free_ports
 
 if TYPE_CHECKING:
@@ -27,7 +29,6 @@ if TYPE_CHECKING:
 
 DEPLOY = ROOT / "deploy"
 CONTAINER = (DEPLOY / "Containerfile").read_text(encoding="utf-8")
-TIMEOUT_S = 60
 
 
 def test_settings_are_valid() -> None:
@@ -59,7 +60,7 @@ def instructions(name: str) -> list[str]:
     return re.findall(rf"^{name} (.*)$", CONTAINER, re.MULTILINE)
 
 
-@pytest.mark.parametrize("earlier", [None, "meta/CURRENT", "security/ca.crt"])
+@pytest.mark.parametrize("earlier", [None, "meta/CURRENT", "processes/1/meta", "security/ca.crt"])
 def test_a_settings_file_overrides_the_image_but_abandons_no_data(earlier, tmp_path):
     volume, mounted, file = tmp_path / "volume", tmp_path / "mounted", tmp_path / "broker.toml"
     image = dict(
@@ -71,7 +72,10 @@ def test_a_settings_file_overrides_the_image_but_abandons_no_data(earlier, tmp_p
         (volume / earlier).touch()
     config, _, warnings = load_config(str(file), image)
     assert (config.listen, config.advertise, config.http) == ("127.0.0.1:19092", "", "off")
-    assert (config.data_dir, len(warnings)) == ((str(volume), 1) if earlier else (str(mounted), 0))
+    has_certificates = earlier == "security/ca.crt"
+    assert config.data_dir == str(volume if earlier and not has_certificates else mounted)
+    assert config.security == (str(volume / "security") if has_certificates else "")
+    assert len(warnings) == bool(earlier)
     assert load_config(str(file), image, {"data_dir": str(mounted)}).config.data_dir == str(mounted)
 
 
@@ -83,6 +87,46 @@ def test_security_init_secures_the_directory_that_serve_uses(variable, tmp_path)
     assert load_config(None, {variable: str(data)}).config.security == str(data / "security")
 
 
+@pytest.mark.parametrize("key", ["data_dir", "security"])
+def test_every_security_command_follows_the_settings_file(key, tmp_path, monkeypatch):
+    def security(*words):
+        return CliRunner().invoke(app, [*words, "--config", "broker.toml"])
+
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path / "config"))
+    monkeypatch.setenv("STREAMBUS_FALLBACK_DATA_DIR", "volume")
+    file = tmp_path / "broker.toml"
+    file.write_text(f'{key}x = "chosen"')
+    assert security("init").exit_code == 2
+    assert os.listdir() == ["broker.toml"]
+    file.write_text(f'{key} = "chosen"\nnode_id = 7\nadvertise = "bus.example:9092"')
+    for words in (["init"], ["issue", "alice"], ["rotate"], ["renew"]):
+        assert security(*words).exit_code == 0, words
+    folder = load_config("broker.toml", os.environ).config.security
+    checked = security("check", "--timeout=0.1", f"--brokers=127.0.0.1:{free_ports(1)[0]}")
+    assert re.search(rf"broker.7 .*{folder}/broker.crt", checked.stdout)
+    own = x509.load_pem_x509_certificate((tmp_path / folder / "broker.crt").read_bytes())
+    names = own.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+    assert x509.DNSName("bus.example") in names
+    assert sorted(os.listdir()) == ["broker.toml", "chosen", "config"]
+
+
+@pytest.mark.parametrize("words", ["connect run f --http {}", "worker a:b --http=127.0.0.1:{}"])
+def test_the_health_check_follows_the_http_flag_of_other_commands(words):
+    default, given = free_ports(2)
+    command = ["streambus", *words.format(given).split()]
+    assert probe(f"127.0.0.1:{default}", {}, command).startswith(f"127.0.0.1:{given}:")
+
+
+def test_a_user_without_a_home_has_no_default_profile(monkeypatch):
+    for name in ("HOME", "XDG_CONFIG_HOME", "STREAMBUS_PROFILE"):
+        monkeypatch.delenv(name, raising=False)
+    monkeypatch.setattr(os, "getuid", lambda: 1_000_680_000)
+    assert Security.chosen() is None
+    with pytest.raises(InvalidArgumentError, match="set HOME"):
+        Security.from_profile("named")
+
+
 def test_the_health_check_follows_the_settings_file(tmp_path):
     (closed,), file = free_ports(1), tmp_path / "broker.toml"
     image = {"STREAMBUS_FALLBACK_HTTP": f"127.0.0.1:{closed}"}
@@ -91,52 +135,6 @@ def test_the_health_check_follows_the_settings_file(tmp_path):
         file.write_text(f'listen = "127.0.0.1:{server.getsockname()[1]}"\nhttp = "off"\n')
         assert probe("", image, command) is None
         assert str(closed) in probe("", image, [*command, f"--listen=127.0.0.1:{closed}"])
-
-
-def test_container_installs_what_a_broker_needs_and_starts_it(
-    built: dict[str, Path], tmp_path: Path
-) -> None:
-    (install,) = (each for each in instructions("RUN") if "pip install" in each)
-    names = re.findall(r"/src/(streambus-\w+)", install)
-    environment = tmp_path / "venv"
-    run(*UV, "venv", "--quiet", environment, cwd=tmp_path)
-    python = environment / "bin" / "python"
-    wheels = [wheel_of(built[name]) for name in names]
-    run(*UV, "pip", "install", "--quiet", "--python", python, *wheels, cwd=tmp_path)
-
-    clients, http = free_ports(2)
-    settings = dict(each.split("=", 1) for each in instructions("ENV"))
-    settings |= {
-        "PATH": f"{environment / 'bin'}:{os.environ['PATH']}",
-        "STREAMBUS_FALLBACK_DATA_DIR": str(tmp_path / "data"),
-        "STREAMBUS_FALLBACK_LISTEN": settings["STREAMBUS_FALLBACK_LISTEN"].replace(
-            "0.0.0.0:9092", f"127.0.0.1:{clients}"
-        ),
-        "STREAMBUS_FALLBACK_HTTP": settings["STREAMBUS_FALLBACK_HTTP"].replace(
-            "0.0.0.0:9192", f"127.0.0.1:{http}"
-        ),
-    }
-    command = json.loads(instructions("ENTRYPOINT")[0]) + json.loads(instructions("CMD")[0])
-    (check,) = re.findall(r"^HEALTHCHECK .*? CMD (.*)$", CONTAINER, re.MULTILINE)
-    check = check.replace("9192", str(http))
-    program = shutil.which(command[0], path=settings["PATH"])
-    assert program is not None
-    with subprocess.Popen(
-        [program, *command[1:]], env=settings, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL
-    ) as broker:
-        try:
-            assert broker.stdout is not None
-            assert broker.stdout.readline() == b"listening on 127.0.0.1:%d\n" % clients
-            deadline = time.monotonic() + TIMEOUT_S
-            while subprocess.run(
-                shlex.split(check), env=settings, capture_output=True, check=False
-            ).returncode:
-                assert time.monotonic() < deadline, "the container would never be healthy"
-                time.sleep(0.1)
-            broker.terminate()
-            assert broker.wait(TIMEOUT_S) == 0
-        finally:
-            broker.kill()
 
 
 def test_python_of_the_container_is_supported() -> None:

@@ -143,7 +143,10 @@ class Security:
             InvalidArgumentError: The named profile does not exist.
         """
         name = os.environ.get(PROFILE_VARIABLE, "")
-        if name == _OFF or (not name and not cls.folder_of(DEFAULT_PROFILE).is_dir()):
+        try:
+            if name == _OFF or (not name and not cls.folder_of(DEFAULT_PROFILE).is_dir()):
+                return None
+        except InvalidArgumentError:  # a user without a home has no default profile
             return None
         return cls.from_profile(name)
 
@@ -152,10 +155,17 @@ class Security:
         """Return a profile's folder, under XDG_CONFIG_HOME or ~/.config.
 
         If ``name`` is a path, it is the folder itself.
+
+        Raises:
+            InvalidArgumentError: The user has neither a home directory nor XDG_CONFIG_HOME.
         """
         if os.sep in name or "/" in name:
             return Path(expand_path(name))
-        home = os.environ.get("XDG_CONFIG_HOME") or Path.home() / ".config"
+        try:
+            home = os.environ.get("XDG_CONFIG_HOME") or Path.home() / ".config"
+        except RuntimeError as error:
+            problem = f"profile {name!r} needs a home directory; set HOME, or use a folder's path"
+            raise InvalidArgumentError("security", problem) from error
         return Path(home) / "streambus" / name
 
     def context(self) -> ssl.SSLContext:

@@ -7,29 +7,37 @@ import stat
 import sys
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, NoReturn
+from typing import TYPE_CHECKING, Annotated, NamedTuple, NoReturn
 
 import typer
 
+from streambus_broker.commands.local_broker import container_command, settings_of_command
 from streambus_broker.errors import BrokerError
 from streambus_client import Admin, Security
 from streambus_client.errors import ClientError
 from streambus_client.inputs import options
+from streambus_client.inputs.paths import expand_path
 
 if TYPE_CHECKING:
+    from streambus_broker.config.loader import ResolvedSettings
     from streambus_broker.security.authority import Authority
 
-EXIT_FAILED = 1
+EXIT_FAILED, EXIT_USAGE = 1, 2
 SERVERS = "127.0.0.1:9092"
 
 DataDir = Annotated[
-    Path,
+    Path | None,
     typer.Option(
         "--data-dir",
-        envvar=["STREAMBUS_DATA_DIR", "STREAMBUS_FALLBACK_DATA_DIR"],
         parser=options.path,
         metavar="FOLDER",
-        help="The local broker's directory.",
+        help="The local broker's directory. [the one that `serve` uses]",
+    ),
+]
+Config = Annotated[
+    Path | None,
+    typer.Option(
+        "--config", parser=options.path, metavar="FILE", help="The local broker's settings file."
     ),
 ]
 Profile = Annotated[
@@ -54,7 +62,37 @@ TimeoutS = Annotated[
     ),
 ]
 TIMEOUT_S = 30.0
-DEFAULT_DATA_DIR = Path("streambus-data")
+
+
+class LocalBroker(NamedTuple):
+    """The data directory, the certificate folder and the other settings of the local broker."""
+
+    data_dir: Path
+    folder: Path
+    settings: ResolvedSettings
+
+
+def locate(data_dir: Path | None, config: Path | None) -> LocalBroker:
+    """Find the folders as ``serve`` does. An explicit ``data_dir`` also holds the certificates.
+
+    Raises:
+        typer.Exit: The settings file, or the setting of one of the folders, is invalid.
+    """
+    command = ["serve"] if config or data_dir else container_command()
+    command += [f"--config={config}"] if config else []
+    command += [f"--data-dir={data_dir}"] if data_dir else []
+    settings = settings_of_command(command, os.environ)
+    for problem in settings.problems:
+        is_needed = data_dir is None and problem.key in ("data_dir", "security")
+        if is_needed or problem.source.startswith("file "):
+            _fail(f"wrong configuration: {problem}", EXIT_USAGE)
+    directory = data_dir or Path(expand_path(settings.text("data_dir")))
+    served = Path(expand_path(settings.text("security") or directory / "security"))
+    folder = data_dir / "security" if data_dir else served
+    if folder.resolve() != served.resolve():
+        source = settings.sources["security"]
+        typer.echo(f"warning: `serve` uses {served} ({source}), and not {folder}", err=True)
+    return LocalBroker(directory, folder, settings)
 
 
 def bootstrap_ca(certificate: Path | None, key: Path | None) -> Authority:
@@ -77,7 +115,7 @@ def bootstrap_ca(certificate: Path | None, key: Path | None) -> Authority:
     return authority
 
 
-def renew(data_dir: DataDir = DEFAULT_DATA_DIR, profile: Profile = "default") -> None:
+def renew(data_dir: DataDir = None, profile: Profile = "default", config: Config = None) -> None:
     """Renew this machine's certificates; needs the CA private key.
 
     Brokers renew their certificates automatically. Use this command for your client profile, or if
@@ -86,7 +124,7 @@ def renew(data_dir: DataDir = DEFAULT_DATA_DIR, profile: Profile = "default") ->
     from streambus_broker.security.authority import Authority
     from streambus_broker.security.renewal import renew_folder
 
-    folder = data_dir / "security"
+    folder = locate(data_dir, config).folder
     try:
         authority = Authority.load(folder)
         for each in (folder, Security.folder_of(profile)):
@@ -97,13 +135,14 @@ def renew(data_dir: DataDir = DEFAULT_DATA_DIR, profile: Profile = "default") ->
 
 
 def rotate(
-    data_dir: DataDir = DEFAULT_DATA_DIR,
+    data_dir: DataDir = None,
     drop: Annotated[bool, typer.Option("--drop", help="Stop trusting the old CAs.")] = False,
     force: Annotated[
         bool, typer.Option("--force", help="With --drop, skip checking the brokers' certificates.")
     ] = False,
     brokers: Brokers = SERVERS,
     timeout_s: TimeoutS = TIMEOUT_S,
+    config: Config = None,
 ) -> None:
     """Switch to a new certificate authority, without a restart or lost connections.
 
@@ -114,7 +153,7 @@ def rotate(
     from streambus_broker.security.authority import Authority
     from streambus_broker.security.renewal import renew_folder
 
-    folder = data_dir / "security"
+    folder = locate(data_dir, config).folder
     try:
         former = Authority.load(folder)
         if former.has_predecessor and not drop:  # a chain links to one previous CA only
@@ -225,6 +264,6 @@ def revoke(
     typer.echo(f"revoked all certificates issued to {owner} so far")
 
 
-def _fail(problem: str) -> NoReturn:
+def _fail(problem: str, code: int = EXIT_FAILED) -> NoReturn:
     typer.echo(f"streambus security: {problem}", err=True)
-    raise typer.Exit(EXIT_FAILED)
+    raise typer.Exit(code)

@@ -2,24 +2,22 @@
 
 It exits with 0 if the local broker is ready, with or without TLS. The ``http`` setting of the
 container's command overrides the address; if it is ``off``, the check connects to the data port.
+For ``connect run`` and ``worker``, it asks the address in their ``--http``.
 """
 
 from __future__ import annotations
 
-import argparse
 import os
 import socket
 import ssl
 import sys
-from contextlib import closing, suppress
+from contextlib import closing
 from http import HTTPStatus
 from http.client import HTTPConnection, HTTPException, HTTPSConnection
 from typing import TYPE_CHECKING
 
+from streambus_broker.commands.local_broker import container_command, flags_of, settings_of_command
 from streambus_broker.config.addresses import OFF, is_wildcard_address, split_address
-from streambus_broker.config.loader import read_config_file, read_fallbacks
-from streambus_broker.errors import ConfigError
-from streambus_client.inputs.environment import read_environment
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -30,12 +28,16 @@ _TIMEOUT_S = 10.0
 def probe(
     default_address: str, environment: Mapping[str, str], command: Sequence[str] = ()
 ) -> str | None:
-    """Return why the broker that ``command`` has started is not ready; None if it is."""
-    settings = _settings(environment, command)
-    address = str(settings.get("http", default_address))
+    """Return why the service that ``command`` has started is not ready; None if it is."""
+    # Problems in the settings are ignored: a typo in an edited file must not fail a running broker.
+    settings = settings_of_command(command, environment)
+    address = str(settings.values.get("http", default_address))
+    if "serve" not in command and (given := flags_of(command).get("http")):
+        host, _, number = given.rpartition(":")
+        address = f"{host or '127.0.0.1'}:{number}"
     try:
         if address in ("", OFF):
-            address = str(settings.get("listen", "127.0.0.1:9092"))
+            address = settings.text("listen")
             socket.create_connection(_local(address), _TIMEOUT_S).close()
             return None
         host, port = _local(address)
@@ -48,26 +50,6 @@ def probe(
     except (OSError, ValueError, HTTPException) as error:
         return f"{address}: {error}"
     return None if status == HTTPStatus.OK else f"{address}: status {status}: {body}"
-
-
-def _settings(environment: Mapping[str, str], command: Sequence[str]) -> dict[str, object]:
-    """Find the addresses without validation: an edited file must not fail a running broker."""
-    parser = argparse.ArgumentParser(add_help=False, allow_abbrev=False)
-    for flag in ("--config", "--http", "--listen"):
-        parser.add_argument(flag, default=argparse.SUPPRESS)
-    flags = vars(parser.parse_known_args([word for word in command if word != "--"])[0])
-    written: dict[str, object] = {}
-    with suppress(ConfigError):
-        written = read_config_file(flags["config"]) if "config" in flags else {}
-    variables, _ = read_environment(environment, ["http", "listen"])
-    return {**read_fallbacks(environment, written), **written, **variables, **flags}
-
-
-def _container_command() -> list[str]:
-    with suppress(OSError), open("/proc/1/cmdline", "rb") as file:
-        words = os.fsdecode(file.read()).split("\0")
-        return words if "serve" in words else []
-    return []
 
 
 def _local(address: str) -> tuple[str, int]:
@@ -85,6 +67,4 @@ def _ask(connection: HTTPConnection) -> tuple[int, str]:
 
 
 if __name__ == "__main__":
-    sys.exit(
-        probe(sys.argv[1], os.environ, _container_command()) if len(sys.argv) == 2 else __doc__
-    )
+    sys.exit(probe(sys.argv[1], os.environ, container_command()) if len(sys.argv) == 2 else __doc__)

@@ -12,20 +12,22 @@ from urllib.parse import quote
 import typer
 
 from streambus_broker.commands.certificates import (
-    DEFAULT_DATA_DIR,
     SERVERS,
     Brokers,
+    Config,
     DataDir,
     Profile,
     TimeoutS,
     bootstrap_ca,
+    locate,
     renew,
     revoke,
     rotate,
     token,
 )
 from streambus_broker.commands.output import Output, OutputOption, write_json
-from streambus_broker.config.addresses import parse_voters
+from streambus_broker.config.addresses import OFF, parse_voters, split_address
+from streambus_broker.config.listeners import parse_listeners
 from streambus_broker.errors import BrokerError
 from streambus_broker.security.principal import BROKER, USER, USER_NAME_RULE, is_valid_user_name
 from streambus_client import Security
@@ -33,6 +35,7 @@ from streambus_client.errors import ClientError
 from streambus_client.inputs import options
 
 if TYPE_CHECKING:
+    from streambus_broker.config.loader import ResolvedSettings
     from streambus_broker.security.authority import Authority
 
 EXIT_FAILED, EXIT_USAGE, EXIT_EXISTS, EXIT_CHECK_FAILED = 1, 2, 6, 8
@@ -52,7 +55,7 @@ app = typer.Typer(no_args_is_help=True, help="Manage TLS certificates.")
 
 @app.command()
 def init(
-    data_dir: DataDir = DEFAULT_DATA_DIR,
+    data_dir: DataDir = None,
     brokers: Annotated[
         str,
         typer.Option(
@@ -70,6 +73,7 @@ def init(
         Path | None,
         typer.Option(parser=options.path, metavar="FILE", help="Private key of the existing CA."),
     ] = None,
+    config: Config = None,
 ) -> None:
     """Create the CA and TLS certificates of a cluster; run once, on the first machine.
 
@@ -77,7 +81,8 @@ def init(
     administrator's certificate becomes this user's client profile, which `streambus` uses from then
     on. Each further broker gets a subfolder, to be moved to its machine.
     """
-    folder, staging = data_dir / "security", data_dir / _STAGING_FOLDER
+    data_dir, folder, settings = locate(data_dir, config)
+    staging = folder.parent / _STAGING_FOLDER
     profile_folder = Security.folder_of(profile)
     if folder.exists() or (profile_folder.exists() and not _is_left_over(profile_folder, staging)):
         _fail(
@@ -85,7 +90,8 @@ def init(
             EXIT_EXISTS,
         )
     try:
-        addresses = parse_voters(brokers) if brokers else {1: (socket.gethostname(), 9092)}
+        own = {int(settings.text("node_id")): (",".join(_own_hosts(settings)), 0)}
+        addresses = parse_voters(brokers) if brokers else own
     except ValueError as exc:
         _fail(f"--brokers {exc}", EXIT_USAGE)
     from streambus_broker.security.authority import AuthorityError, sync_folder, write_files
@@ -100,14 +106,14 @@ def init(
     for name in ("client.key", "ca.crt", "client.crt"):  # the last one identifies the profile
         (profile_folder / name).unlink(missing_ok=True)
     shutil.rmtree(staging, ignore_errors=True)
-    for each in (data_dir, staging):  # implicitly created parents would be world-readable
+    for each in (folder.parent, staging):  # implicitly created parents would be world-readable
         each.mkdir(mode=0o700, parents=True, exist_ok=True)
     first, *others = addresses
     for node_id in others:
         _write_broker(authority, staging / f"broker-{node_id}", node_id, addresses[node_id][0])
     write_files(staging, authority.files())
     _write_broker(authority, staging, first, addresses[first][0])
-    sync_folder(data_dir)
+    sync_folder(folder.parent)
     written = profile_folder.resolve()
     if written.is_relative_to(folder.resolve()):  # stage the profile with the other files
         written = staging / written.relative_to(folder.resolve())
@@ -116,14 +122,15 @@ def init(
     write_files(written, admin)
     sync_folder(written.parent)
     staging.rename(folder)
-    sync_folder(data_dir)
+    sync_folder(folder.parent)
     (folder / _OWN_PROFILE).unlink()
     for node_id in others:
         typer.echo(
             f"broker {node_id}: move {folder}/broker-{node_id} to its machine, and pass it "
             "there with --security"
         )
-    typer.echo(f"broker {first}: `streambus serve --data-dir {data_dir}` uses TLS from now on")
+    flag = f"--data-dir {data_dir}" if folder == data_dir / "security" else f"--security {folder}"
+    typer.echo(f"broker {first}: `streambus serve {flag}` uses TLS from now on")
     typer.echo(f"client profile {profile!r}: {profile_folder}; `streambus` uses it")
     typer.echo(f"keep {folder}/ca.key safe: it can sign any certificate")
 
@@ -136,7 +143,7 @@ def issue(
             metavar="USER|ID@HOST", help="A user, or a broker and its comma-separated hosts."
         ),
     ],
-    data_dir: DataDir = DEFAULT_DATA_DIR,
+    data_dir: DataDir = None,
     to: Annotated[
         Path | None,
         typer.Option(
@@ -146,6 +153,7 @@ def issue(
     is_user: Annotated[
         bool, typer.Option("--user", help="The name is a user's, though it looks like ID@HOST.")
     ] = False,
+    config: Config = None,
 ) -> None:
     """Issue a new or replacement certificate for a user or broker.
 
@@ -153,7 +161,7 @@ def issue(
     """
     from streambus_broker.security.authority import Authority, write_files
 
-    folder = data_dir / "security"
+    folder = locate(data_dir, config).folder
     number, at, host = name.partition("@")
     is_email = bool(number) and not number.isdecimal() and "." in host
     is_broker = bool(at) and not (is_user or is_email)
@@ -180,11 +188,12 @@ def issue(
 
 @app.command()
 def check(
-    data_dir: DataDir = DEFAULT_DATA_DIR,
+    data_dir: DataDir = None,
     profile: Profile = "default",
     output: OutputOption = Output.table,
     brokers: Brokers = SERVERS,
     timeout_s: TimeoutS = 1.5,
+    config: Config = None,
 ) -> None:
     """Find security gaps: on this machine, and in the cluster if it runs.
 
@@ -194,9 +203,8 @@ def check(
     from streambus_broker.commands.security_check import check_cluster
     from streambus_broker.security.local_check import check_data, check_folder, check_password
 
-    folders = [
-        each for each in (data_dir / "security", Security.folder_of(profile)) if each.exists()
-    ]
+    data_dir, certificates, _ = locate(data_dir, config)
+    folders = [each for each in (certificates, Security.folder_of(profile)) if each.exists()]
     if not folders:
         _fail(
             f"{data_dir} has no certificates; `streambus security init` creates them", EXIT_FAILED
@@ -221,6 +229,14 @@ app.command()(renew)
 app.command()(revoke)
 app.command()(token)
 app.command()(rotate)
+
+
+def _own_hosts(settings: ResolvedSettings) -> list[str]:
+    """Return the names by which clients reach the local broker."""
+    addresses = [settings.text("advertise"), settings.text("kafka_advertise")]
+    addresses += parse_listeners(settings.text("advertised_listeners")).values()
+    hosts = [split_address(each)[0] for each in addresses if each not in ("", OFF)]
+    return [socket.gethostname(), *hosts]
 
 
 def _is_left_over(profile_folder: Path, staging: Path) -> bool:

@@ -41,6 +41,26 @@ class LoadedConfig(NamedTuple):
     warnings: list[str]
 
 
+class ResolvedSettings(NamedTuple):
+    """The settings from all sources, before they are checked against each other.
+
+    Attributes:
+        values: Setting → its valid value from the highest source.
+        sources: Setting → the source of that value.
+        warnings: Likely mistakes.
+        problems: An unreadable file, unknown keys and invalid values.
+    """
+
+    values: dict[str, int | bool | str]
+    sources: dict[str, str]
+    warnings: list[str]
+    problems: list[SettingError]
+
+    def text(self, key: str) -> str:
+        """Return a setting's value, or its default, as a string."""
+        return str(self.values.get(key, settings_of(BrokerConfig)[key][1]))
+
+
 def load_config(
     path: str | None = None,
     environment: Mapping[str, str] | None = None,
@@ -55,6 +75,23 @@ def load_config(
 
     Raises:
         ConfigError: The file cannot be read, a key is unknown or a value wrong.
+    """
+    values, sources, warnings, problems = resolve_settings(path, environment or {}, flags or {})
+    if problems:
+        raise ConfigError(problems)
+    try:
+        config = BrokerConfig(**values)  # type: ignore[arg-type]  # parsed by key
+    except ConfigError as exc:
+        raise ConfigError([_with_source(problem, sources) for problem in exc.problems]) from exc
+    return LoadedConfig(config, sources, warnings)
+
+
+def resolve_settings(
+    path: str | None, environment: Mapping[str, str], flags: Mapping[str, object]
+) -> ResolvedSettings:
+    """Apply the precedence of the sources; every command finds a broker's settings this way.
+
+    The arguments are those of `load_config`. Problems are returned instead of raised.
     """
     values: dict[str, int | bool | str] = {}
     sources: dict[str, str] = {}
@@ -71,34 +108,40 @@ def load_config(
             values.update(good)
             sources.update(dict.fromkeys(good, names.get(key, "")))
 
-    environment = environment or {}
-    written = {} if path is None else read_config_file(path)
-    fallbacks = read_fallbacks(environment, written)
+    written: dict[str, object] = {}
+    try:
+        written = {} if path is None else read_config_file(path)
+    except ConfigError as exc:
+        problems += exc.problems
+    fallbacks = _read_fallbacks(environment, written)
     take(fallbacks, {key: f"environment {FALLBACK_PREFIX}{key.upper()}" for key in fallbacks})
     take(written, dict.fromkeys(written, f"file {path}"))
     variables, warnings = read_environment(environment, [*known, *RENAMED_SETTINGS])
     take(variables, {key: f"environment {ENVIRONMENT_PREFIX}{key.upper()}" for key in variables})
-    given = {key: value for key, value in (flags or {}).items() if value is not None}
+    given = {key: value for key, value in flags.items() if value is not None}
     take(given, {key: f"flag --{key.replace('_', '-')}" for key in given})
-    if problems:
-        raise ConfigError(problems)
-    used = fallbacks.get("data_dir")
-    if used and "data_dir" not in variables | given and _is_other_in_use(used, values["data_dir"]):
+    resolved = ResolvedSettings(values, sources, warnings, problems)
+    # Earlier images ignored the file's data_dir, so the fallback directory may be the one in use.
+    former = "" if "data_dir" in variables | given else fallbacks.get("data_dir", "")
+    if former and _is_other_in_use(former, resolved.text("data_dir")):
         warnings.append(
-            f"data_dir in {path} is ignored, because {used} already holds a broker's data or"
-            f" certificates; stop the broker, and move its contents to {values['data_dir']}"
+            f"data_dir in {path} is ignored, because {former} already holds a broker's data;"
+            f" stop the broker, and move its contents to {values['data_dir']}"
         )
-        take({"data_dir": used}, {"data_dir": f"environment {FALLBACK_PREFIX}DATA_DIR"})
-    if not values.get("security"):
-        values["security"] = find_security(str(values.get("data_dir", known["data_dir"][1])))
-    try:
-        config = BrokerConfig(**values)  # type: ignore[arg-type]  # parsed by key
-    except ConfigError as exc:
-        raise ConfigError([_with_source(problem, sources) for problem in exc.problems]) from exc
-    return LoadedConfig(config, sources, warnings)
+        take({"data_dir": former}, {"data_dir": f"environment {FALLBACK_PREFIX}DATA_DIR"})
+    values["security"] = values.get("security") or find_security(resolved.text("data_dir"))
+    if former and not values["security"] and (folder := find_security(former)):
+        values["security"] = folder
+        warnings.append(
+            f"the certificates in {folder} are outside the data_dir of {path}; stop the broker,"
+            f" and move that folder into {values['data_dir']}"
+        )
+    return resolved
 
 
-def read_fallbacks(environment: Mapping[str, str], written: Mapping[str, object]) -> dict[str, str]:
+def _read_fallbacks(
+    environment: Mapping[str, str], written: Mapping[str, object]
+) -> dict[str, str]:
     """Return the fallback settings that apply below a settings file with the ``written`` values."""
     names = {key: f"{FALLBACK_PREFIX}{key.upper()}" for key in settings_of(BrokerConfig)}
     found = {key: environment[name] for key, name in names.items() if name in environment}
@@ -107,10 +150,10 @@ def read_fallbacks(environment: Mapping[str, str], written: Mapping[str, object]
     return found
 
 
-def _is_other_in_use(fallback_dir: str, data_dir: object) -> bool:
-    """Whether leaving the fallback directory would start a broker empty, or without its TLS."""
-    is_used = bool(resolve_existing(f"{fallback_dir}/meta") or find_security(fallback_dir))
-    return is_used and resolve_existing(fallback_dir) != resolve_existing(str(data_dir))
+def _is_other_in_use(fallback_dir: str, data_dir: str) -> bool:
+    """Whether leaving the fallback directory would abandon a broker's data."""
+    is_used = any(resolve_existing(f"{fallback_dir}/{name}") for name in ("meta", "processes"))
+    return is_used and resolve_existing(fallback_dir) != resolve_existing(data_dir)
 
 
 def find_security(data_dir: str) -> str:

@@ -78,8 +78,8 @@ def completion(
     if not install:
         typer.echo(SCRIPTS[chosen], nl=False)
         return
-    data = Path(os.environ.get("XDG_DATA_HOME") or Path.home() / ".local" / "share")
-    settings = Path(os.environ.get("XDG_CONFIG_HOME") or Path.home() / ".config")
+    data = Path(os.environ.get("XDG_DATA_HOME") or _home() / ".local" / "share")
+    settings = Path(os.environ.get("XDG_CONFIG_HOME") or _home() / ".config")
     path = data / "streambus" / f"completion.{chosen.value}"
     if chosen is Shell.fish:
         path = settings / "fish" / "completions" / "streambus.fish"
@@ -88,8 +88,16 @@ def completion(
     print_message(f"wrote {path}")
     if chosen is not Shell.fish:  # fish loads that directory automatically
         home = os.environ.get("ZDOTDIR") if chosen is Shell.zsh else None
-        _add_source_line(Path(home or Path.home()) / f".{chosen.value}rc", path)
+        _add_source_line(Path(home or _home()) / f".{chosen.value}rc", path)
     print_message("open a new terminal, and press Tab")
+
+
+def _home() -> Path:
+    try:
+        return Path.home()
+    except RuntimeError as error:
+        problem = "this user has no home directory; set HOME"
+        raise typer.BadParameter(problem, param_hint="--install") from error
 
 
 def _login_shell() -> Shell:
