@@ -12,6 +12,7 @@ from streambus_broker.kubernetes.documents import PROCESSES_VARIABLE, documents
 from streambus_broker.kubernetes.values import (
     CHOICES,
     KAFKA_DISABLED,
+    NO_CONNECTOR_PROFILE,
     PROCESS_MEMORY_MIB,
     PROCESSES_IN_SETTINGS,
     PROCESSES_UNSET,
@@ -55,6 +56,9 @@ CHECKS = (
 {{- if and .Values.kafkaAdvertise (not .Values.kafka) }}
 {{- fail DISABLED }}
 {{- end }}
+{{- if and .Values.connectors .Values.securitySecret (not .Values.connectorProfileSecret) }}
+{{- fail NO_PROFILE }}
+{{- end }}
 {{- $settings := .Values.settings | default "" }}
 {{- if not (regexMatch `"{3}|'{3}` $settings) }}
 {{- range regexFindAll "(?m)^[[:blank:]]*[A-Za-z0-9_.-]+" $settings -1 }}
@@ -69,6 +73,7 @@ CHECKS = (
 """.replace("MESSAGE", json.dumps(TOO_FEW_REPLICAS))
     .replace("SHARED", json.dumps(SHARED_ADDRESS))
     .replace("DISABLED", json.dumps(KAFKA_DISABLED))
+    .replace("NO_PROFILE", json.dumps(NO_CONNECTOR_PROFILE))
     .replace("IN_SETTINGS", json.dumps(PROCESSES_IN_SETTINGS))
 )
 # `lookup` reads the installed StatefulSet; it finds nothing in `helm template`.

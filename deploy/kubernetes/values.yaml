@@ -89,3 +89,27 @@ schemaRegistry: false
 
 # Have the Prometheus operator scrape metrics. Needs its CRDs.
 serviceMonitor: false
+
+# The file for `streambus connect run`, as lines of TOML.
+connectors: ""
+
+# Connector pods. Further pods add failover and sink capacity.
+connectorReplicas: 1
+
+# Secret with the files of the connectors' client profile. Needed with securitySecret.
+connectorProfileSecret: ""
+
+# Sources of the variables that `connectors` refers to.
+connectorEnvFrom: []
+
+# Secret that the connectors find at /etc/streambus/files.
+connectorFilesSecret: ""
+
+# Claim that the connectors find at /mnt/data, for local files.
+connectorClaim: ""
+
+# Service account of the connector pods.
+connectorServiceAccount: "default"
+
+# CPU and memory of each connector pod, for all of its tasks together.
+connectorResources: {"requests": {"cpu": "250m", "memory": "512Mi"}, "limits": {"memory": "2Gi"}}

@@ -21,6 +21,12 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
     from pathlib import Path
 
+CONNECTORS = """[sources.tick]
+type = "schedule"
+cron = "* * * * * *"
+topic = "ticks"
+value = "${GREETING} $${kept} $(kept) {{ kept }} é"
+"""
 CHOSEN: dict[str, dict[str, Any]] = {
     "nothing": {},
     "one": {"replicas": 1, "voters": 1, "settings": 'log_level = "info"\nrack = "a"\n'},
@@ -43,6 +49,12 @@ CHOSEN: dict[str, dict[str, Any]] = {
     "one core": {"processes": 1, "kafka": True, "resources": None},
     "missing": {"kafka": None, "kafkaAdvertise": None, "runAsUser": None, "assignedUser": None},
     "lines": {"settings": '# a comment\nlog_levels = """\nnetwork=debug"""\n'},
+    "connectors": {"connectors": CONNECTORS, "connectorReplicas": None, "connectorEnvFrom": None},
+    "secured connectors": {
+        "connectors": CONNECTORS, "securitySecret": "ca", "connectorProfileSecret": "login",
+        "connectorFilesSecret": "keys", "connectorClaim": "lake", "serviceMonitor": True,
+        "connectorEnvFrom": [{"secretRef": {"name": "database"}}], "connectorReplicas": 2,
+    },
     "stopped": {"replicas": 0, "voters": "3", "securitySecret": False, "serviceMonitor": "true"},
 }  # fmt: skip
 REFUSED = [
@@ -69,6 +81,7 @@ REFUSED = [
     ({"processes": 4, "resources": {"limits": {"memory": 10**9}}}, "at least 1024Mi"),
     ({"processes": 2, "externalAdvertise": "b.example:3100{ordinal}"}, "2 consecutive ports"),
     ({"settings": "processes = 2"}, "a value of its own"),
+    ({"connectors": CONNECTORS, "securitySecret": "ca"}, "need connectorProfileSecret"),
     ({"runAsUser": 0}, "runAsUser"),
     ({"storage": "20GB"}, "storage"),
     ({"imagePullPolicy": "always"}, "imagePullPolicy"),
@@ -217,3 +230,23 @@ def test_the_ports_of_surplus_processes_stay_open(count):
         for each in found["Service", "bus"]["spec"]["ports"]
     }
     assert [routes[port] for port in (9092, 9094, 9095)] == firsts
+
+
+def test_connectors_reach_the_brokers_but_are_not_taken_for_brokers():
+    values = CHOSEN["secured connectors"] | {"clients": [{"ipBlock": {"cidr": "192.0.2.0/24"}}]}
+    found = by_name(manifests(values, "bus", "shop"))
+    without = by_name(manifests(values | {"connectors": ""}, "bus", "shop"))
+    assert found["StatefulSet", "bus"] == without["StatefulSet", "bus"]  # no broker restarts
+    assert "connect" not in json.dumps(list(without.values()))
+    pod = found["Deployment", "bus-connect"]["spec"]["template"]
+    labels = pod["metadata"]["labels"]
+    assert not found["Service", "bus"]["spec"]["selector"].items() <= labels.items()
+    peers = found["NetworkPolicy", "bus"]["spec"]["ingress"][0]["from"]
+    assert {"podSelector": {"matchLabels": labels}} in peers
+    secrets = {each["secret"]["secretName"] for each in pod["spec"]["volumes"] if "secret" in each}
+    assert secrets == {"login", "keys"}
+
+
+def test_the_command_refuses_connectors_that_are_not_toml():
+    with pytest.raises(InvalidValueError, match="connectors"):
+        manifests({"connectors": "[sinks"}, "bus", "shop")

@@ -13,6 +13,9 @@
 {{- if and .Values.kafkaAdvertise (not .Values.kafka) }}
 {{- fail "kafkaAdvertise requires kafka=true" }}
 {{- end }}
+{{- if and .Values.connectors .Values.securitySecret (not .Values.connectorProfileSecret) }}
+{{- fail "with securitySecret, connectors need connectorProfileSecret to log in" }}
+{{- end }}
 {{- $settings := .Values.settings | default "" }}
 {{- if not (regexMatch `"{3}|'{3}` $settings) }}
 {{- range regexFindAll "(?m)^[[:blank:]]*[A-Za-z0-9_.-]+" $settings -1 }}
@@ -223,6 +226,12 @@ spec:
             matchLabels:
               app.kubernetes.io/name: "streambus"
               app.kubernetes.io/instance: "{{ .Release.Name }}"
+        {{- if .Values.connectors }}
+        - podSelector:
+            matchLabels:
+              app.kubernetes.io/name: "streambus-connect"
+              app.kubernetes.io/instance: "{{ .Release.Name }}"
+        {{- end }}
       ports:
         - port: 9092
           {{- if .Values.processes }}
@@ -518,4 +527,206 @@ spec:
       relabelings:
         - targetLabel: "job"
           replacement: "streambus-{{ .Release.Namespace }}-{{ .Release.Name }}-groups"
+{{- end }}
+{{- if .Values.connectors }}
+---
+apiVersion: "apps/v1"
+kind: "Deployment"
+metadata:
+  name: "{{ .Release.Name }}-connect"
+  namespace: "{{ .Release.Namespace }}"
+  labels:
+    app.kubernetes.io/name: "streambus-connect"
+    app.kubernetes.io/instance: "{{ .Release.Name }}"
+spec:
+  replicas: {{ toJson .Values.connectorReplicas }}
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: "streambus-connect"
+      app.kubernetes.io/instance: "{{ .Release.Name }}"
+  strategy:
+    rollingUpdate:
+      maxSurge: 0
+      maxUnavailable: 1
+  template:
+    metadata:
+      labels:
+        app.kubernetes.io/name: "streambus-connect"
+        app.kubernetes.io/instance: "{{ .Release.Name }}"
+      annotations:
+        streambus.io/connectors: {{ toJson .Values.connectors }}
+    spec:
+      serviceAccountName: {{ toJson .Values.connectorServiceAccount }}
+      automountServiceAccountToken: false
+      enableServiceLinks: false
+      imagePullSecrets: {{ toJson .Values.imagePullSecrets }}
+      terminationGracePeriodSeconds: 60
+      securityContext:
+        runAsNonRoot: true
+        {{- if not .Values.assignedUser }}
+        runAsUser: {{ .Values.runAsUser | default 10001 | toJson }}
+        {{- end }}
+        {{- if not .Values.assignedUser }}
+        runAsGroup: {{ .Values.runAsUser | default 10001 | toJson }}
+        {{- end }}
+        {{- if not .Values.assignedUser }}
+        fsGroup: {{ .Values.runAsUser | default 10001 | toJson }}
+        {{- end }}
+        fsGroupChangePolicy: "OnRootMismatch"
+        seccompProfile:
+          type: "RuntimeDefault"
+      topologySpreadConstraints:
+        - maxSkew: 1
+          topologyKey: "kubernetes.io/hostname"
+          whenUnsatisfiable: "ScheduleAnyway"
+          labelSelector:
+            matchLabels:
+              app.kubernetes.io/name: "streambus-connect"
+              app.kubernetes.io/instance: "{{ .Release.Name }}"
+      nodeSelector: {{ toJson .Values.nodeSelector }}
+      tolerations: {{ toJson .Values.tolerations }}
+      containers:
+        - name: "connect"
+          image: {{ toJson .Values.image }}
+          imagePullPolicy: {{ toJson .Values.imagePullPolicy }}
+          args:
+            - "connect"
+            - "run"
+            - "/etc/streambus/connect/connect.toml"
+            - "--http"
+            - "0.0.0.0:9192"
+          workingDir: "/etc/streambus/connect"
+          env:
+            - name: "STREAMBUS_BROKERS"
+              value: "{{ .Release.Name }}.{{ .Release.Namespace }}.svc:9092"
+            - name: "STREAMBUS_PROFILE"
+              value: {{ if .Values.connectorProfileSecret }}"/etc/streambus/profile"{{ else }}"off"{{ end }}
+          envFrom: {{ toJson .Values.connectorEnvFrom }}
+          ports:
+            - name: "http"
+              containerPort: 9192
+          readinessProbe:
+            httpGet:
+              path: "/health/live"
+              port: "http"
+            timeoutSeconds: 5
+          livenessProbe:
+            httpGet:
+              path: "/health/live"
+              port: "http"
+            timeoutSeconds: 5
+            failureThreshold: 12
+          resources: {{ toJson .Values.connectorResources }}
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities:
+              drop:
+                - "ALL"
+          volumeMounts:
+            - name: "file"
+              mountPath: "/etc/streambus/connect"
+            - name: "tmp"
+              mountPath: "/tmp"
+            {{- if .Values.connectorProfileSecret }}
+            - name: "profile"
+              mountPath: "/etc/streambus/profile"
+            {{- end }}
+            {{- if .Values.connectorFilesSecret }}
+            - name: "files"
+              mountPath: "/etc/streambus/files"
+            {{- end }}
+            {{- if .Values.connectorClaim }}
+            - name: "data"
+              mountPath: "/mnt/data"
+            {{- end }}
+      volumes:
+        - name: "file"
+          downwardAPI:
+            items:
+              - path: "connect.toml"
+                fieldRef:
+                  fieldPath: "metadata.annotations['streambus.io/connectors']"
+        - name: "tmp"
+          emptyDir: {}
+        {{- if .Values.connectorProfileSecret }}
+        - name: "profile"
+          secret:
+            secretName: {{ toJson .Values.connectorProfileSecret }}
+        {{- end }}
+        {{- if .Values.connectorFilesSecret }}
+        - name: "files"
+          secret:
+            secretName: {{ toJson .Values.connectorFilesSecret }}
+        {{- end }}
+        {{- if .Values.connectorClaim }}
+        - name: "data"
+          persistentVolumeClaim:
+            claimName: {{ toJson .Values.connectorClaim }}
+        {{- end }}
+{{- end }}
+{{- if .Values.connectors }}
+---
+apiVersion: "v1"
+kind: "Service"
+metadata:
+  name: "{{ .Release.Name }}-connect"
+  namespace: "{{ .Release.Namespace }}"
+  labels:
+    app.kubernetes.io/name: "streambus-connect"
+    app.kubernetes.io/instance: "{{ .Release.Name }}"
+spec:
+  clusterIP: "None"
+  selector:
+    app.kubernetes.io/name: "streambus-connect"
+    app.kubernetes.io/instance: "{{ .Release.Name }}"
+  ports:
+    - name: "http"
+      port: 9192
+{{- end }}
+{{- if .Values.connectors }}
+---
+apiVersion: "networking.k8s.io/v1"
+kind: "NetworkPolicy"
+metadata:
+  name: "{{ .Release.Name }}-connect"
+  namespace: "{{ .Release.Namespace }}"
+  labels:
+    app.kubernetes.io/name: "streambus-connect"
+    app.kubernetes.io/instance: "{{ .Release.Name }}"
+spec:
+  podSelector:
+    matchLabels:
+      app.kubernetes.io/name: "streambus-connect"
+      app.kubernetes.io/instance: "{{ .Release.Name }}"
+  policyTypes:
+    - "Ingress"
+  ingress:
+    - from: {{ toJson .Values.monitors }}
+      ports:
+        - port: 9192
+{{- end }}
+{{- if .Values.connectors }}
+{{- if .Values.serviceMonitor }}
+---
+apiVersion: "monitoring.coreos.com/v1"
+kind: "ServiceMonitor"
+metadata:
+  name: "{{ .Release.Name }}-connect"
+  namespace: "{{ .Release.Namespace }}"
+  labels:
+    app.kubernetes.io/name: "streambus-connect"
+    app.kubernetes.io/instance: "{{ .Release.Name }}"
+spec:
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: "streambus-connect"
+      app.kubernetes.io/instance: "{{ .Release.Name }}"
+  endpoints:
+    - port: "http"
+      interval: "15s"
+      relabelings:
+        - targetLabel: "job"
+          replacement: "streambus-{{ .Release.Namespace }}-{{ .Release.Name }}-connect"
+{{- end }}
 {{- end }}

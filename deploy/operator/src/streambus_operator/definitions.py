@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from streambus_broker.kubernetes.values import CHOICES, PROCESSES_UNSET, type_of
+from streambus_broker.kubernetes.values import CHOICES, CONNECTOR_CHOICES, PROCESSES_UNSET, type_of
 from streambus_broker.kubernetes.yaml_writer import write
 from streambus_operator.resources import (
     CLUSTER,
@@ -53,7 +53,11 @@ def _immutable(*names: str) -> list[Document]:
 
 
 def _cluster() -> Document:
-    fields = {name: _field(type(each.default), each.meaning) for name, each in CHOICES.items()}
+    fields = {
+        name: _field(type(each.default), each.meaning)
+        for name, each in CHOICES.items()
+        if name not in CONNECTOR_CHOICES
+    }
     for key in ("imagePullPolicy", "kafkaAdvertise", "externalAdvertise"):
         fields[key] |= {"pattern": type_of(key).pattern}
     fields["voters"] |= {"default": 3, "enum": [1, 3, 5]}

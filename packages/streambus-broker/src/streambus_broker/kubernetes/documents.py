@@ -35,6 +35,13 @@ TERMINATION_GRACE_S = 60
 LABELS = {"app.kubernetes.io/name": "streambus", "app.kubernetes.io/instance": NAME}
 HEADLESS_LABELS = {"app.kubernetes.io/component": "brokers"}
 """Marks the service that gives each broker a DNS name; monitors select this service."""
+CONNECTOR_LABELS = LABELS | {"app.kubernetes.io/name": "streambus-connect"}
+"""The name differs, so that the brokers' services and disruption budget select no connector."""
+_CONTAINER_SECURITY = {
+    "allowPrivilegeEscalation": False,
+    "readOnlyRootFilesystem": True,
+    "capabilities": {"drop": ["ALL"]},
+}
 
 START_SCRIPT = """\
 # Starts the broker that this pod is; pod NAME-0 is broker 1.
@@ -113,6 +120,7 @@ def documents() -> list[Any]:
         _network_policy(),
         _stateful_set(),
         IfSet("serviceMonitor", _service_monitor()),
+        *(IfSet("connectors", each) for each in _connector_documents()),
     ]
 
 
@@ -161,6 +169,7 @@ def _disruption_budget() -> dict[str, Any]:
 
 def _network_policy() -> dict[str, Any]:
     brokers = {"podSelector": {"matchLabels": LABELS}}
+    connectors = IfSet("connectors", {"podSelector": {"matchLabels": CONNECTOR_LABELS}})
     client_ports = [
         _policy_ports(CLIENTS),
         IfSet("schemaRegistry", {"port": HTTP}),
@@ -171,7 +180,7 @@ def _network_policy() -> dict[str, Any]:
         "podSelector": {"matchLabels": LABELS},
         "policyTypes": ["Ingress"],
         "ingress": [
-            {"from": [brokers], "ports": [_policy_ports(CLIENTS)]},
+            {"from": [brokers, connectors], "ports": [_policy_ports(CLIENTS)]},
             {"from": Value("clients"), "ports": client_ports},
             {"from": Value("monitors"), "ports": [{"port": HTTP}]},
         ],
@@ -278,11 +287,7 @@ def _container() -> dict[str, Any]:
         # transfers its leaderships and stops.
         "lifecycle": {"preStop": {"exec": {"command": ["sleep", "3"]}}},
         "resources": Value("resources"),
-        "securityContext": {
-            "allowPrivilegeEscalation": False,
-            "readOnlyRootFilesystem": True,
-            "capabilities": {"drop": ["ALL"]},
-        },
+        "securityContext": _CONTAINER_SECURITY,
         "volumeMounts": [
             {"name": "data", "mountPath": DATA},
             {"name": "scripts", "mountPath": SCRIPTS},
@@ -295,21 +300,19 @@ def _container() -> dict[str, Any]:
     }
 
 
-def _spread(key: str) -> dict[str, Any]:
+def _spread(key: str, labels: dict[str, str] = LABELS) -> dict[str, Any]:
     return {
         "maxSkew": 1,
         "topologyKey": key,
         "whenUnsatisfiable": "ScheduleAnyway",
-        "labelSelector": {"matchLabels": LABELS},
+        "labelSelector": {"matchLabels": labels},
     }
 
 
-def _stateful_set() -> dict[str, Any]:
+def _shared_pod_fields() -> dict[str, Any]:
     # The value is missing after `helm upgrade --reuse-values` from a chart without it.
     user = IfSet("assignedUser", Value("runAsUser", IMAGE_USER), negated=True)
-    pod = {
-        "serviceAccountName": Value("serviceAccount"),
-        "automountServiceAccountToken": IfElse("serviceAccountToken", True, False),
+    return {
         # A service called "streambus" would set STREAMBUS_PORT, which looks like a setting.
         "enableServiceLinks": False,
         "imagePullSecrets": Value("imagePullSecrets"),
@@ -322,6 +325,14 @@ def _stateful_set() -> dict[str, Any]:
             "fsGroupChangePolicy": "OnRootMismatch",
             "seccompProfile": {"type": "RuntimeDefault"},
         },
+    }
+
+
+def _stateful_set() -> dict[str, Any]:
+    pod = {
+        "serviceAccountName": Value("serviceAccount"),
+        "automountServiceAccountToken": IfElse("serviceAccountToken", True, False),
+        **_shared_pod_fields(),
         "topologySpreadConstraints": [
             _spread("kubernetes.io/hostname"),
             _spread("topology.kubernetes.io/zone"),
@@ -363,3 +374,95 @@ def _stateful_set() -> dict[str, Any]:
         "volumeClaimTemplates": [{"metadata": {"name": "data"}, "spec": claim}],
     }  # fmt: skip
     return _resource("StatefulSet", "apps/v1", NAME, spec)
+
+
+def _connector_documents() -> list[Any]:
+    def resource(kind: str, version: str, **spec: Any) -> dict[str, Any]:
+        document = _resource(kind, version, f"{NAME}-connect", spec)
+        document["metadata"]["labels"] = CONNECTOR_LABELS
+        return document
+
+    pods = {"matchLabels": CONNECTOR_LABELS}
+    job = {"targetLabel": "job", "replacement": f"streambus-{NAMESPACE}-{NAME}-connect"}
+    endpoint = {"port": "http", "interval": "15s", "relabelings": [job]}
+    return [
+        resource(
+            "Deployment", "apps/v1", replicas=Value("connectorReplicas"), selector=pods,
+            # A new pod could not attach a ReadWriteOnce claim while the old pod runs.
+            strategy={"rollingUpdate": {"maxSurge": 0, "maxUnavailable": 1}},
+            template=_connector_pod(),
+        ),
+        resource(
+            "Service", "v1", clusterIP="None", selector=CONNECTOR_LABELS,
+            ports=[{"name": "http", "port": HTTP}],
+        ),
+        resource(
+            "NetworkPolicy", "networking.k8s.io/v1", podSelector=pods, policyTypes=["Ingress"],
+            ingress=[{"from": Value("monitors"), "ports": [{"port": HTTP}]}],
+        ),
+        IfSet("serviceMonitor", resource(
+            "ServiceMonitor", "monitoring.coreos.com/v1", selector=pods, endpoints=[endpoint],
+        )),
+    ]  # fmt: skip
+
+
+def _connector_pod() -> dict[str, Any]:
+    """Build the connectors' pod template.
+
+    Their file is an annotation, so that a change replaces the pods. In a variable, Kubernetes would
+    rewrite its ``$$`` and ``$(NAME)``.
+    """
+    annotation, folder = "streambus.io/connectors", "/etc/streambus/connect"
+    profile = "/etc/streambus/profile"
+    field = {"fieldPath": f"metadata.annotations['{annotation}']"}
+    volumes: list[Any] = [
+        {"name": "file", "downwardAPI": {"items": [{"path": "connect.toml", "fieldRef": field}]}},
+        {"name": "tmp", "emptyDir": {}},
+    ]
+    mounts: list[Any] = [
+        {"name": "file", "mountPath": folder},
+        {"name": "tmp", "mountPath": SCRATCH},
+    ]
+    for value, name, path, kind, key in (
+        ("connectorProfileSecret", "profile", profile, "secret", "secretName"),
+        ("connectorFilesSecret", "files", FILES, "secret", "secretName"),
+        ("connectorClaim", "data", "/mnt/data", "persistentVolumeClaim", "claimName"),
+    ):
+        volumes.append(IfSet(value, {"name": name, kind: {key: Value(value)}}))
+        mounts.append(IfSet(value, {"name": name, "mountPath": path}))
+    # Both probes check only the supervisor: one failed connector must not restart the others, or
+    # block a rollout.
+    probe = {"httpGet": {"path": "/health/live", "port": "http"}, "timeoutSeconds": 5}
+    container = {
+        "name": "connect",
+        "image": Value("image"),
+        "imagePullPolicy": Value("imagePullPolicy"),
+        "args": ["connect", "run", f"{folder}/connect.toml", "--http", f"0.0.0.0:{HTTP}"],
+        "workingDir": folder,
+        "env": [
+            {"name": "STREAMBUS_BROKERS", "value": f"{NAME}.{NAMESPACE}.svc:{CLIENTS}"},
+            {
+                "name": "STREAMBUS_PROFILE",
+                "value": IfElse("connectorProfileSecret", profile, "off"),
+            },
+        ],
+        "envFrom": Value("connectorEnvFrom"),
+        "ports": [{"name": "http", "containerPort": HTTP}],
+        "readinessProbe": probe,
+        "livenessProbe": probe | {"failureThreshold": 12},
+        "resources": Value("connectorResources"),
+        "securityContext": _CONTAINER_SECURITY,
+        "volumeMounts": mounts,
+    }
+    spec = {
+        "serviceAccountName": Value("connectorServiceAccount"),
+        "automountServiceAccountToken": False,
+        **_shared_pod_fields(),
+        "topologySpreadConstraints": [_spread("kubernetes.io/hostname", CONNECTOR_LABELS)],
+        "nodeSelector": Value("nodeSelector"),
+        "tolerations": Value("tolerations"),
+        "containers": [container],
+        "volumes": volumes,
+    }
+    metadata = {"labels": CONNECTOR_LABELS, "annotations": {annotation: Value("connectors")}}
+    return {"metadata": metadata, "spec": spec}

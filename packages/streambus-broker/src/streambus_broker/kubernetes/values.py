@@ -72,6 +72,21 @@ class Choice(NamedTuple):
 
 
 IMAGE_USER = 10001
+CONNECTOR_CHOICES = {
+    "connectors": Choice("", "The file for `streambus connect run`, as lines of TOML."),
+    "connectorReplicas": Choice(1, "Connector pods. Further pods add failover and sink capacity."),
+    "connectorProfileSecret": Choice(
+        "", "Secret with the files of the connectors' client profile. Needed with securitySecret."
+    ),
+    "connectorEnvFrom": Choice([], "Sources of the variables that `connectors` refers to."),
+    "connectorFilesSecret": Choice("", "Secret that the connectors find at /etc/streambus/files."),
+    "connectorClaim": Choice("", "Claim that the connectors find at /mnt/data, for local files."),
+    "connectorServiceAccount": Choice("default", "Service account of the connector pods."),
+    "connectorResources": Choice(
+        {"requests": {"cpu": "250m", "memory": "512Mi"}, "limits": {"memory": "2Gi"}},
+        "CPU and memory of each connector pod, for all of its tasks together.",
+    ),
+}
 CHOICES: dict[str, Choice] = {
     "image": Choice(
         f"streambus:{__version__}", "Built by `podman build -t IMAGE -f deploy/Containerfile .`"
@@ -122,6 +137,7 @@ CHOICES: dict[str, Choice] = {
     "serviceMonitor": Choice(
         False, "Have the Prometheus operator scrape metrics. Needs its CRDs."
     ),
+    **CONNECTOR_CHOICES,
 }  # fmt: skip
 
 _STRING = ValueType("a string", ("string", "null"))
@@ -169,6 +185,8 @@ _TYPE_OF_NAME = {
     "securitySecret": _SECRET,
     "filesSecret": _SECRET,
     "storesSecret": _SECRET,
+    "connectorProfileSecret": _SECRET,
+    "connectorFilesSecret": _SECRET,
 }
 TOO_FEW_REPLICAS = (
     "replicas (%d) must be at least voters (%d), or 0 to stop the cluster;"
@@ -177,6 +195,7 @@ TOO_FEW_REPLICAS = (
 """The error message for ``replicas`` below ``voters``, shared by the command and the chart."""
 SHARED_ADDRESS = "%s must contain {ordinal}: each broker needs its own address"
 KAFKA_DISABLED = "kafkaAdvertise requires kafka=true"
+NO_CONNECTOR_PROFILE = "with securitySecret, connectors need connectorProfileSecret to log in"
 SHARED_PORTS = (
     "%s must leave %d consecutive ports to each pod: put {ordinal} into the host, or write a port"
     " such as 31{ordinal}00"
@@ -234,6 +253,10 @@ def resolve_values(given: dict[str, Any]) -> dict[str, Any]:
     if values["kafkaAdvertise"] and not values["kafka"]:
         raise InvalidValueError(KAFKA_DISABLED)
     _check_settings(values["settings"] or "")
+    if values["connectors"]:
+        _parse("connectors", values["connectors"])
+        if values["securitySecret"] and not values["connectorProfileSecret"]:
+            raise InvalidValueError(NO_CONNECTOR_PROFILE)
     if values["processes"]:
         values["processes"] = int(values["processes"])
         _check_processes(values, replicas)
@@ -256,6 +279,13 @@ def _check_processes(values: dict[str, Any], replicas: int) -> None:
                 raise InvalidValueError(TOO_LITTLE_MEMORY % (needed_mib, count))
 
 
+def _parse(name: str, text: str) -> dict[str, Any]:
+    try:
+        return parse_toml(text, name)
+    except InputError as error:
+        raise InvalidValueError(str(error)) from error
+
+
 def _check_settings(text: str) -> None:
     """Refuse settings with which no broker would start.
 
@@ -263,10 +293,7 @@ def _check_settings(text: str) -> None:
     """
     if "$(" in text:
         return
-    try:
-        written = parse_toml(text, "settings")
-    except InputError as error:
-        raise InvalidValueError(str(error)) from error
+    written = _parse("settings", text)
     if "processes" in written:
         raise InvalidValueError(PROCESSES_IN_SETTINGS)
     renamed = {RENAMED_SETTINGS.get(key, key): value for key, value in written.items()}

@@ -42,7 +42,7 @@ class IfElse(NamedTuple):
 class IfSet(NamedTuple):
     """A map entry, list item or document that is present only if a chart value is set.
 
-    With ``negated``, it is present only if the value is not set.
+    With ``negated``, it is present only if the value is not set. Only documents may nest these.
     """
 
     name: str
@@ -74,7 +74,9 @@ def resolve(part: Any, values: Mapping[str, Any], name: str, namespace: str) -> 
 
 
 def _is_included(part: Any, values: Mapping[str, Any]) -> bool:
-    return not isinstance(part, IfSet) or bool(values[part.name]) != part.negated
+    if not isinstance(part, IfSet):
+        return True
+    return bool(values[part.name]) != part.negated and _is_included(part.content, values)
 
 
 def _condition(part: IfSet) -> str:
@@ -86,15 +88,14 @@ def write(documents: list[Any]) -> str:
 
     A field that depends on values becomes an expression of Helm's templates.
     """
-    lines: list[str] = []
-    for document in documents:
-        if isinstance(document, IfSet):
-            lines += [_condition(document), "---"]
-            lines += [*_lines(document.content, 0), "{{- end }}"]
-        else:
-            lines += ["---", *_lines(document, 0)]
-    text = "\n".join(lines) + "\n"
+    text = "".join(f"{line}\n" for each in documents for line in _document_lines(each))
     return text.replace(NAMESPACE, "{{ .Release.Namespace }}").replace(NAME, "{{ .Release.Name }}")
+
+
+def _document_lines(document: Any) -> list[str]:
+    if isinstance(document, IfSet):
+        return [_condition(document), *_document_lines(document.content), "{{- end }}"]
+    return ["---", *_lines(document, 0)]
 
 
 def _lines(part: Any, depth: int) -> Iterator[str]:
