@@ -26,6 +26,8 @@ STEPS = {
     "kafka": '"$HATCH" run kafka:test -n 3 --dist loadfile $JUNIT',
     "manifests": '"$HATCH" run kubernetes:test $JUNIT',
     "kubernetes": '"$HATCH" run kubernetes:cluster $JUNIT',
+    "wheels": '"$HATCH" run wheels',
+    "images": '"$HATCH" run images $JUNIT',
     "drills": '"$HATCH" run drills $JUNIT',
     "racks": '"$HATCH" run racks',
     "model": '"$HATCH" run models',
