@@ -88,7 +88,7 @@ class Fetcher:
         self._pending_progress: dict[int, ReplicaDurable] = {}
         self._throttled: set[int] = set()  # partitions whose next fetch may have to wait
         self._link: PeerConnection | None = None
-        self._stalled_s = math.inf  # since when storage has stalled all appends
+        self._stalled_s = math.inf  # since when storage has stalled all appends of a response
         self._is_send_scheduled = False
         self._has_partitions = asyncio.Event()
         self._problem = ""
@@ -282,6 +282,7 @@ class Fetcher:
         if response.error:
             raise PeerError(response.detail or "refused", response.error)
         node, followed = self._node, self.session.partitions
+        self._stalled_s = math.inf
         actions = self.session.handle_response(response.partitions, node.loop.time(), requested_s)
         stop_s = node.steady_s() + _SLICE_S
         for pause_s in self._apply_all([(each, followed[each.partition_id]) for each in actions]):
