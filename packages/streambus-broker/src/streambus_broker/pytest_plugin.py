@@ -101,7 +101,7 @@ class _ReusedBroker:
 
     def _start(self, broker: EmbeddedBroker) -> None:
         from streambus_broker.embedded import ClusterIdentity
-        from streambus_client._typed.caches import forget_schemas
+        from streambus_client.runtime.schema_caches import forget_schemas
 
         broker._identity = self._identity = self._identity or ClusterIdentity()
         broker.start()

@@ -83,8 +83,8 @@ class AsyncEncodingClient(AsyncOrderingClient):
         return encoder
 
     async def _register(self, topic: Any) -> Encoder:
-        from streambus_client._typed.caches import schema_caches
         from streambus_client._typed.encoder import Encoder  # only typed producers need it
+        from streambus_client.runtime.schema_caches import schema_caches
 
         schema_caches.add(self)
         encoder, deadline = Encoder(topic), self._deadline(self._options.delivery_timeout_s)

@@ -84,8 +84,8 @@ class EncodingClient(OrderingClient):
         return encoder
 
     def _register(self, topic: Any) -> Encoder:
-        from streambus_client._typed.caches import schema_caches
         from streambus_client._typed.encoder import Encoder  # only typed producers need it
+        from streambus_client.runtime.schema_caches import schema_caches
 
         schema_caches.add(self)
         encoder, deadline = Encoder(topic), self._deadline(self._options.delivery_timeout_s)

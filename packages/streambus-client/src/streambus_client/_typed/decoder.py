@@ -7,12 +7,12 @@ from typing import TYPE_CHECKING, Any
 
 from streambus_client._codecs.base import SchemaCodec
 from streambus_client._codecs.topic import unwrap
-from streambus_client._typed.caches import schema_caches
 from streambus_client._typed.diagnosis import Diagnosis
 from streambus_client._typed.registry import FRAME_BYTES, MAGIC, fetch
 from streambus_client._typed.unset import restore_unset, tracks_unset
 from streambus_client._types import Record
 from streambus_client.errors import ClientError, DecodeError, SchemaNotFoundError
+from streambus_client.runtime.schema_caches import schema_caches
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
