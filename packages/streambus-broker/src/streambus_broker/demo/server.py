@@ -68,7 +68,9 @@ class ServerProcess:
         """Start the process, without waiting for it."""
         self._stop_requested = False
         command = [*self._prefix, *RUN_MODULE, "streambus_broker", "--data-dir", self._data_dir]
-        command += ["--listen", self.address, "--http", "off", *self._flags]
+        command += ["--listen", self.address, *self._flags]
+        if not any(each.partition("=")[0] == "--http" for each in map(str, self._flags)):
+            command += ["--http", "off"]
         self.started_s = time.monotonic()
         with open(self._log_path, "a", encoding="utf-8") as log:
             self._process = subprocess.Popen(  # noqa: S603 - our own interpreter and module
