@@ -10,7 +10,7 @@ from streambus_broker.partitions.node import after_append
 from streambus_broker.testing import SimulatedCluster
 from streambus_client import AsyncAdmin, AsyncProducer
 from streambus_protocol import encode_batch, read_batch_header
-from streambus_storage import WriteBatch
+from streambus_storage import WriteBatch, WriteStallError
 
 MB = 1_000_000
 LAG_S = 2.0
@@ -204,6 +204,28 @@ def test_partition_that_a_follower_cannot_copy_does_not_stop_the_others():
             await asyncio.sleep(0.3)
             assert await flood.rate(0.2) > 10 * MB
         assert flood.follower.broker.node.logs["damaged", 0].next_offset == 0
+
+    simulate(script)
+
+
+def test_follower_waits_for_a_write_stall_again_after_it_has_given_up(monkeypatch):
+    async def script(flood):
+        node = flood.follower.broker.node
+        tree, write = node.store.tree, type(node.store.tree).write
+
+        def stalled(self, *arguments, **options):
+            if self is tree:
+                raise WriteStallError(0.0, "compaction is behind")
+            return write(self, *arguments, **options)
+
+        monkeypatch.setattr(type(tree), "write", stalled)
+        async with flood.producer() as producer:
+            await producer.send("t", b"value")
+        await asyncio.sleep(2.6)  # it gives up after two seconds, and fetches again
+        assert node.logs["t", 0].next_offset == 0
+        monkeypatch.undo()
+        await asyncio.sleep(0.01)
+        assert node.logs["t", 0].next_offset == 1
 
     simulate(script)
 

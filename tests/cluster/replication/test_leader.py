@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from streambus_broker.partitions.leader import LeaderReplication
+from streambus_broker.partitions.leader import UNKNOWN, LeaderReplication
 
 ALL = {1, 2, 3}
 
@@ -34,6 +34,19 @@ def test_commit_waits_for_fsync_on_all_in_sync_replicas() -> None:
     assert leader.record_fetch(3, 5, 5, 1.0) == 0
     assert leader.record_follower_sync(2, 4, 1.1) == 4
     assert leader.record_follower_sync(2, 5, 1.2) == 5
+
+
+def test_only_a_repeated_fetch_counts_as_a_retry() -> None:
+    leader = leader_of(log_end=9)
+    leader.record_fetch(2, 0, 0, 1.0)
+    leader.record_follower_sync(2, 5, 1.1)  # while it applies the rest of a long response
+    leader.record_fetch(2, 5, 5, 1.2)
+    assert leader.in_sync_offset(2) == 5
+    leader.record_fetch(2, 5, 5, 1.3)
+    assert leader.in_sync_offset(2) == UNKNOWN
+    leader.reset_follower(2)
+    leader.record_fetch(2, 5, 5, 1.4)
+    assert leader.in_sync_offset(2) == 5
 
 
 def test_the_leaders_own_sync_counts_too() -> None:

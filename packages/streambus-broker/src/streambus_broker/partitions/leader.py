@@ -35,7 +35,8 @@ class FollowerProgress:
     """The leader's view of one follower.
 
     Attributes:
-        fetch_offset: Its log end offset, as of its last fetch.
+        fetch_offset: Its log end offset, as of its last fetch or sync.
+        requested_offset: The offset of its last fetch.
         durable: The offset up to which it has synced; never above `fetch_offset`.
         caught_up_s: When it was last caught up with the leader's log end.
         log_start: The log start offset that it has adopted from the leader.
@@ -49,10 +50,11 @@ class FollowerProgress:
         "fetch_offset",
         "is_retrying",
         "log_start",
+        "requested_offset",
     )
 
     def __init__(self, now_s: float) -> None:
-        self.fetch_offset = UNKNOWN
+        self.fetch_offset = self.requested_offset = UNKNOWN
         self.durable = UNKNOWN
         self.is_retrying = False  # it has requested the same records again, after an error
         self.log_start = 0
@@ -184,8 +186,8 @@ class LeaderReplication:
             return self.high_watermark
         if offset < self._prior_watermark_max and follower in self.in_sync - self.unproven:
             self._prior_watermark_max = offset
-        progress.is_retrying = progress.fetch_offset == offset < self.log_end
-        progress.fetch_offset = offset
+        progress.is_retrying = progress.requested_offset == offset < self.log_end
+        progress.fetch_offset = progress.requested_offset = offset
         progress.durable = min(durable, offset)
         progress.update_caught_up_time(self.log_end, now_s)
         return self._advance_high_watermark()
@@ -262,7 +264,7 @@ class LeaderReplication:
         """
         progress = self.followers.get(follower)
         if progress is not None:
-            progress.fetch_offset = progress.durable = UNKNOWN
+            progress.fetch_offset = progress.requested_offset = progress.durable = UNKNOWN
             progress.log_start = 0
 
     # --- decisions -----------------------------------------------------------------------------
