@@ -15,7 +15,7 @@ from streambus_broker.broker import Broker
 from streambus_broker.embedded import EmbeddedBroker
 from streambus_broker.http.local_connection import LocalConnection
 from streambus_broker.network.load import ClientName
-from streambus_broker.network.scheduler import Flow
+from streambus_broker.network.scheduler import FairScheduler, Flow
 from streambus_broker.network.steps import run_to_completion
 from streambus_broker.partitions.append import append
 from streambus_broker.status.reporter import redact
@@ -116,6 +116,32 @@ def test_a_parked_fetch_waits_for_its_turn_and_shrinks_while_others_wait():
         assert [len(each.partitions[0].batches) // len(batch) for each in responses] == [2, 4]
 
     cluster.run(program)
+
+
+@pytest.mark.parametrize("partitions", [1, 3], ids=["fast path", "fixed order"])
+def test_repeated_fetches_shrink_and_starve_no_partition(monkeypatch, partitions):
+    with EmbeddedBroker() as running, RawClient(running.address) as client:
+        client.create_topic("t", partitions, retention_ms="-1")
+        batch = encode_batch([bytes(600_000)], base_timestamp_ms=1)
+        parts = tuple(ProducePartition("t", each, batch) for each in range(partitions))
+        for first in 0, *range(partitions):  # so that each partition has another length
+            client.send(ProduceRequest(-1, 30_000, parts[first:]))
+            assert not any(each.error for each in client.receive().partitions)
+        monkeypatch.setattr(FairScheduler, "waiting_count", 4)
+        wanted = tuple(FetchPartition("t", each, 0, -1, 8 << 20) for each in range(partitions))
+        frame = client.encode(FetchRequest(0, 1, 8 << 20, wanted))
+        if partitions == 1:  # the fast path needs an offset of eight bytes
+            body = frame[4:].replace(b"\xa1t\0\0", b"\xa1t\0\xcf" + bytes(8))
+            frame = len(body).to_bytes(4) + body
+        served = set()
+        for _ in range(60):
+            client.socket.sendall(frame)
+            found = client.receive().partitions
+            assert [each.high_watermark - 2 for each in found] == list(range(partitions))
+            sizes = [len(each.batches) for each in found]
+            assert sum(sizes) == len(batch)
+            served.add(sizes.index(len(batch)))
+        assert len(served) == partitions
 
 
 def test_top_console_and_metrics_show_the_load_of_each_protocol():

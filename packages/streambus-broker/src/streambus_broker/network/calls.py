@@ -25,8 +25,6 @@ _ResultT = TypeVar("_ResultT")
 
 _SWITCH_INTERVAL_S = 0.000_2
 """The longest wait of the event loop for the interpreter lock during `run_in_thread`."""
-_CONTENDED_FLOWS, _CONTENDED_FETCH_BYTES_MAX = 4, 1024 * 1024
-"""A fetch without a session cannot yield, so it shrinks while this many flows wait for a turn."""
 _FREED_ITEMS = 500
 _LONG_LIST_ITEMS = 1_000
 _YIELD_SLEEP_S = 0.001
@@ -231,10 +229,7 @@ class Call:
 
     def room_bytes(self) -> int:
         """The record bytes that the response may take; its first batch may exceed all but 0."""
-        room_bytes = 0 if self.withholds_records else self.connection.account.room_bytes()
-        if self.connection.server.scheduler.waiting_count < _CONTENDED_FLOWS:
-            return room_bytes
-        return min(room_bytes, _CONTENDED_FETCH_BYTES_MAX)
+        return 0 if self.withholds_records else self.connection.account.room_bytes()
 
     def finish(self, message: Any) -> bytes:
         """Build the response's frame, and count it against the caller's quota.

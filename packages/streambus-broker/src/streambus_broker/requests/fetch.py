@@ -67,6 +67,8 @@ if TYPE_CHECKING:
 
 _FRAME_OVERHEAD_BYTES = 256 * 1024  # reserved in a frame for everything but records
 _WAITS_PER_CONNECTION_MAX = 2_000
+_CONTENDED_FLOWS, _CONTENDED_BYTES_MAX = 4, 1024 * 1024
+"""A fetch without a session cannot yield, so it shrinks while this many flows wait for a turn."""
 _FIELD_COUNTS = {0: 5, 1: 6, 2: 7}
 """The number of `FetchedPartition` fields in each API version that predates fetch sessions."""
 
@@ -193,6 +195,8 @@ class FetchApi:
         ):
             return None
         bytes_max = fast_path.bytes_max if fast_path.bytes_max < self.bytes_max else self.bytes_max
+        if bytes_max > _CONTENDED_BYTES_MAX and self._is_contended():
+            bytes_max = _CONTENDED_BYTES_MAX
         try:
             batches = self._node.store.read(log, offset, bytes_max)
         except StorageError:
@@ -206,6 +210,9 @@ class FetchApi:
             self.follower_read_bytes += size_bytes
         start = log.local_start_offset if log.remote is None else log.earliest_offset
         return fast_path.to_response.frame(correlation_id, watermark, start, batches)
+
+    def _is_contended(self) -> bool:
+        return self._node.server.scheduler.waiting_count >= _CONTENDED_FLOWS
 
     def _may_wait(self, connection: Connection) -> bool:
         """Limit the waiting fetches, which a client can pipeline and leave behind."""
@@ -299,13 +306,20 @@ class FetchApi:
         respond_now = not request.partitions or self._node.closing
         bytes_max = min(request.bytes_max, self.bytes_max, memory_bytes)
         withheld = not memory_bytes
-        for wanted in request.partitions:
+        partitions, start = request.partitions, 0
+        if bytes_max > _CONTENDED_BYTES_MAX and partitions and self._is_contended():
+            # In the request's order, one partition's backlog could fill every response.
+            bytes_max, start = _CONTENDED_BYTES_MAX, self._node.random.randrange(len(partitions))
+            partitions = partitions[start:] + partitions[:start]
+        for wanted in partitions:
             room_bytes, first = bytes_max - size_bytes, not (size_bytes or withheld)
             result = self.read_partition(wanted, room_bytes, request, first=first)
             results.append(result)
             size_bytes += len(result[4])
             has_failed = bool(result[0]) and result[1] is not STILL_PENDING
             respond_now = respond_now or has_failed or result[5] != NO_REPLICA or result[6] >= 0
+        if start:
+            results = results[-start:] + results[:-start]
         return results, size_bytes, respond_now or (size_bytes >= bytes_max and not withheld)
 
     def read_partition(
