@@ -7,6 +7,7 @@ Its modules are internal, and may change in any release:
 - ``metrics``: Prometheus' text format.
 - ``probes``: the HTTP server for a supervisor's health and metrics.
 - ``resources``: the usable CPUs and memory.
+- ``schema_caches``: the caches that test fixtures clear.
 
 This package imports none of them, to keep start-up short.
 """
