@@ -1,4 +1,4 @@
-"""``streambus serve`` with several processes; a single broker starts without this module."""
+"""``streambus serve`` with several processes; a single broker never imports this module."""
 
 from __future__ import annotations
 
@@ -8,16 +8,15 @@ from functools import partial
 from typing import TYPE_CHECKING, TextIO
 
 from streambus_broker.commands.supervision import announce, notify, stop_on_signals
-from streambus_broker.config.broker import BrokerConfig, DefaultString
-from streambus_broker.config.processes import AUTO
 from streambus_broker.errors import ConfigError, DataDirectoryError
-from streambus_broker.processes.cores import automatic_count
+from streambus_broker.processes.cores import requested_count
 from streambus_broker.processes.supervisor import Supervisor
 from streambus_client.runtime.children import keep_exit_codes
-from streambus_client.runtime.resources import core_count
 
 if TYPE_CHECKING:
     from collections.abc import Callable
+
+    from streambus_broker.config.broker import BrokerConfig
 
 
 def supervise(config: BrokerConfig, log_stream: TextIO, reload: Callable[[], BrokerConfig]) -> bool:
@@ -48,10 +47,3 @@ def supervise(config: BrokerConfig, log_stream: TextIO, reload: Callable[[], Bro
     keep_exit_codes()
     gc.enable()
     return asyncio.run(run())
-
-
-def requested_count(config: BrokerConfig) -> int | None:
-    """The number of processes that the settings ask for; None keeps the data directory's."""
-    if isinstance(config.processes, DefaultString):
-        return None
-    return automatic_count(core_count()) if config.processes == AUTO else int(config.processes)

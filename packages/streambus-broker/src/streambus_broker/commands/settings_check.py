@@ -5,12 +5,12 @@ from __future__ import annotations
 import os
 from typing import TYPE_CHECKING
 
-from streambus_broker.commands.serve_processes import requested_count
 from streambus_broker.config.addresses import OFF
 from streambus_broker.config.advertised import check_advertised
 from streambus_broker.environment import wall_clock_ms
 from streambus_broker.errors import ConfigError, SettingError
 from streambus_broker.network.server import check_sasl
+from streambus_broker.processes.cores import requested_count
 from streambus_broker.processes.layout import Layout
 from streambus_broker.processes.settings import check_count
 from streambus_broker.security.credentials import Credentials, CredentialsError

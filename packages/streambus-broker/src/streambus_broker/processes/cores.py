@@ -4,12 +4,20 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from streambus_broker.config.processes import PROCESSES_MAX
+from streambus_broker.config.broker import BrokerConfig, DefaultString
+from streambus_broker.config.processes import AUTO, PROCESSES_MAX
 from streambus_broker.config.table import MIB
-from streambus_client.runtime.resources import cpu_quota, memory_limit_bytes
+from streambus_client.runtime.resources import core_count, cpu_quota, memory_limit_bytes
 
 _PROCESS_BYTES = 256 * MIB
 """The memory to allow for each process: about twice what a busy broker uses."""
+
+
+def requested_count(config: BrokerConfig) -> int | None:
+    """The number of processes that the settings ask for; None keeps the data directory's."""
+    if isinstance(config.processes, DefaultString):
+        return None
+    return automatic_count(core_count()) if config.processes == AUTO else int(config.processes)
 
 
 def automatic_count(cores: int, root: Path = Path("/")) -> int:
