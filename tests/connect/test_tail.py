@@ -513,6 +513,36 @@ def test_rotations_between_two_scans_are_found_under_any_numbered_name(tail, pau
     assert tail.lines() == [b"1", b"2", b"3"]
 
 
+@pytest.mark.parametrize("compression", ["none", "at once", "at the next rotation"])
+@pytest.mark.parametrize(
+    "name", ["%Y-%m/app-%m-%d-%Y-1.log", "app.log.%Y%m%d-%H%M%S", "app.log_%FT%TZ-%b", "%F-app.log"]
+)
+def test_dated_rotations_are_read_in_order(tail, pause, name, compression):
+    """Log4j has a folder for each month, and the kubelet compresses one rotation later."""
+    tail.paths, rotated, times = ("app.log",), [], iter(range(int(time.time()) - 60, 2**32))
+
+    def write(path, data):
+        path.parent.mkdir(exist_ok=True)
+        append(data, path)
+        os.utime(path, (next(times),) * 2)
+
+    write(LOG, b"0\n")
+    assert tail.lines() == [b"0"]
+    pause()
+    for month in (1, 2, 3):
+        rotated.append(Path(time.strftime(name, (2027, month, 1, 0, 0, 0, 0, 1, 0))))
+        write(Path(f"{rotated[-1]}.gz".replace("app", "app-error")), gzip.compress(b"0\nother\n"))
+        write(LOG, b"%d\n" % month)
+        LOG.rename(rotated[-1])
+        if compression == "at once" or (compression != "none" and month > 1):
+            path = rotated.pop(0)
+            write(Path(f"{path}.gz"), gzip.compress(path.read_bytes()))
+            path.unlink()
+    write(LOG, b"4\n")
+    assert tail.lines() + tail.lines() == [b"1", b"2", b"3", b"4"]
+    assert not tail.states()
+
+
 def test_briefly_missing_folder_keeps_its_offsets(tail, pause, clock):
     tail.paths = ("sub/**/*.log",)
     Path("sub").mkdir()

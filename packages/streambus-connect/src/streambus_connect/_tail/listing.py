@@ -16,6 +16,9 @@ from streambus_connect._tail.content import COMPRESSED, plain_name
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
+_NUMBER = r"(?:\d|Mon|Tue|Wed|Thu|Fri|Sat|Sun|Jan|Feb|Mar|Apr|May|Jun|Jul|Aug|Sep|Oct|Nov|Dec)"
+_YEAR = re.compile(r"20\d\d")
+
 
 def regular_files(paths: Iterable[str]) -> dict[str, os.stat_result]:
     """The regular files among these paths, oldest first. ``app.2`` precedes ``app.1`` in a tie."""
@@ -73,19 +76,46 @@ def with_inode(files: dict[str, os.stat_result], inode: int) -> list[tuple[str, 
     return [(os.path.realpath(path), each) for path, each in files.items() if each.st_ino == inode]
 
 
-def rotated_names(live: Path, examples: Iterable[str]) -> re.Pattern[str]:
+def _numbered_like(text: str) -> str:
+    """A pattern for a text with other numbers, weekdays and months."""
+    return f"{_NUMBER}+".join(map(re.escape, re.split(f"{_NUMBER}+", text)))
+
+
+def dated_like(folder: Path) -> list[str]:
+    """The folders beside a folder such as ``2027-01`` that differ from it only by their dates."""
+    others = subfolders(str(folder.parent)) if _YEAR.search(folder.name) else ()
+    return [each for each in others if re.fullmatch(_numbered_like(folder.name), Path(each).name)]
+
+
+def in_rotation_order(files: dict[str, os.stat_result]) -> dict[str, os.stat_result]:
+    """Sort by modification time. Compressed files come first if their dated names confirm that.
+
+    The kubelet compresses a file at the next rotation, which makes it newer than its successor.
+    """
+    by_time = sorted(files, key=lambda path: files[path].st_mtime_ns)
+    by_kind = sorted(by_time, key=lambda path: not path.endswith(COMPRESSED))
+    is_confirmed = by_kind == sorted(files) and all(_YEAR.search(Path(x).name) for x in files)
+    return {path: files[path] for path in (by_kind if is_confirmed else by_time)}
+
+
+def rotated_names(live: Path, examples: Iterable[str], *, is_verified: bool) -> re.Pattern[str]:
     """Match ``app.log.1``, ``app-2027-01-31.log``, and names that are numbered like an example.
 
     Without such an example, ``app-2.log`` may be another live log. Each name may have the
-    suffix of a compressed file.
+    suffix of a compressed file. A caller that verifies the content also gets ``app.1.log``, and
+    the compressed files that have a number or date anywhere in the name.
     """
     stem, suffix = re.escape(live.stem), re.escape(live.suffix)
     forms = [rf"{stem}{suffix}[.-]\d[\d._-]*", rf"{stem}[._-]20\d\d(-?\d\d){{2}}[\dT._-]*{suffix}"]
     for example in {Path(plain_name(each)).name for each in examples} - {live.name}:
         head, has_stem, tail = example.partition(live.stem)
         if has_stem:
-            forms.append(stem.join(re.sub(r"\d+", r"\\d+", re.escape(x)) for x in (head, tail)))
+            forms.append(stem.join(map(_numbered_like, (head, tail))))
     packed = "|".join(map(re.escape, COMPRESSED))
+    if is_verified:
+        stamp = rf"{_NUMBER}({_NUMBER}|[TZ:+._-])*"
+        stamped = rf"{stamp}{stem}{suffix}|{stem}[._-]+{stamp}{suffix}|{stem}{suffix}[._-]{stamp}"
+        forms += [rf"{stem}\.\d+{suffix}", rf"({stamped})(\.bak|\.old)?({packed})"]
     return re.compile(
         rf"(?!{stem}{suffix}$)({'|'.join(forms)})({packed})?|{stem}(\.\d+)?{suffix}({packed})"
     )

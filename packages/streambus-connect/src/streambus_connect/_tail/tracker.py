@@ -32,6 +32,8 @@ from streambus_connect._plugin import Finding
 from streambus_connect._tail.content import UnsupportedFileError, plain_name
 from streambus_connect._tail.file import TailedFile, is_prefix
 from streambus_connect._tail.listing import (
+    dated_like,
+    in_rotation_order,
     matching_files,
     name_matches,
     regular_files,
@@ -234,8 +236,9 @@ class Tracker:
             *(x.cursor.path for x in self.files if x.cursor.name == cursor.name),
         ]
         folders = {str(Path(x).parent) for x in examples if Path(x).name != live.name}
+        folders.update(*[dated_like(x) for x in map(Path, folders) if x.parent == live.parent])
         folders.update(self._folders_near(str(live), has_subfolders=is_verified))
-        names = rotated_names(live, examples + [f"{live.stem}.1{live.suffix}"] * is_verified)
+        names = rotated_names(live, examples, is_verified=is_verified)
         found = [
             (path, status)
             for folder in sorted(folders)
@@ -247,7 +250,7 @@ class Tracker:
                 or plain_name(path) not in self._listing(folder)
             )
         ]
-        return dict(sorted(found, key=lambda each: each[1].st_mtime_ns))
+        return in_rotation_order(dict(found))
 
     def _folders_near(self, path: str, *, has_subfolders: bool) -> list[str]:
         folder = Path(path).parent
