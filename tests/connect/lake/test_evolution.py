@@ -33,6 +33,25 @@ def test_stored_list_never_becomes_text_and_the_remedy_adds_a_column(tmp_path):
     assert later == [{"at": None, "at_2": "[[1.5],[2.5]]"}] * 3
 
 
+def test_empty_objects_after_stored_empty_lists_continue_in_a_new_column(tmp_path):
+    lake = Lake(tmp_path, "parquet")
+    for number, items in enumerate([[], [{"note": None}], [{"note": 1}]]):
+        lake.write({"id": number, "carts": [{"items": items}]})
+    assert column(lake, "carts") == [
+        [{"items": [], "items_2": None}],
+        [{"items": None, "items_2": '[{"note":null}]'}],
+        [{"items": None, "items_2": '[{"note":1}]'}],
+    ]
+
+
+def test_stored_empty_lists_keep_their_dimensions(tmp_path):
+    (lake := Lake(tmp_path, "parquet")).write({"id": 0, "at": [[]]})
+    with pytest.raises(InvalidRecordError, match='declare it as "json"'):
+        lake.write({"id": 1, "at": [1.5]})
+    lake.write({"id": 1, "at": [[1.5]]})
+    assert column(lake, "at") == [[[]], [[1.5]]]
+
+
 @pytest.mark.parametrize(
     ("value", "declared", "expected"),
     [

@@ -33,6 +33,7 @@ from streambus_connect._lake.evolution import (
     dotted,
     innermost,
     is_readable_as,
+    next_name,
     walk,
 )
 from streambus_connect._lake.scalars import (
@@ -43,6 +44,7 @@ from streambus_connect._lake.scalars import (
     is_from_schema,
     mark_of,
     marked,
+    moved,
     scalar_array,
     source_of,
 )
@@ -192,7 +194,8 @@ class Converter:
         """Return the field as these values need it, and their array."""
         mark, counts = mark_of(field), (self.cells, self._field_count)
         if mark == Mark.PROVISIONAL and _reveals_type(values):
-            field = marked(field.name, _settled(field.type, values), Mark.INFERRED)
+            stored = None if self._rules.is_rewritable else self._rules.stored.get(path)
+            field = marked(field.name, _settled(field.type, values, stored), Mark.INFERRED)
         try:
             array = self.array(encoded(values, field), field.type, path, widens=mark is not None)
             is_new = mark is not None and len(path) == 1 and path not in self._rules.stored
@@ -288,11 +291,17 @@ def _reveals_type(value: Any) -> bool:
     return value is not None and value not in NOT_FINITE
 
 
-def _settled(kind: Any, values: list[Any]) -> Any:
-    """The type that follows a provisional one."""
+def _settled(kind: Any, values: list[Any], stored: Any) -> Any:
+    """The type that follows a provisional one. It has the dimensions of a stored Parquet field."""
     if kind == pa.string() and {int, Decimal}.intersection(map(type, values)):
         return pa.float64()
-    return pa.list_(_UNKNOWN) if pa.types.is_list(kind) else kind
+    if not pa.types.is_list(kind):
+        return kind
+    return pa.list_(_UNKNOWN) if stored is None else _without_items(stored.type)
+
+
+def _without_items(kind: Any) -> Any:
+    return pa.list_(_without_items(kind.value_type)) if pa.types.is_list(kind) else _UNKNOWN
 
 
 def field_of(array: Any, field: Any) -> Any:
@@ -307,21 +316,26 @@ def field_of(array: Any, field: Any) -> Any:
     return field.with_type(array.type)
 
 
-def completed(kind: Any, unknown: Any) -> Any:
+def completed(kind: Any, rules: Rules, path: FieldPath = ()) -> Any:
     """Apply rule 4, and give the items of empty arrays a type. None for an empty struct."""
     if pa.types.is_map(kind):
-        return pa.map_(
-            kind.key_field, kind.item_field.with_type(completed(kind.item_type, unknown))
-        )
+        item = completed(kind.item_type, rules, (*path, "[]"))
+        return pa.map_(kind.key_field, kind.item_field.with_type(item))
     if pa.types.is_list(kind):
-        item = completed(kind.value_type, unknown)
+        item = completed(kind.value_type, rules, (*path, "[]"))
         return item and pa.list_(kind.value_field.with_type(item))
     if pa.types.is_struct(kind):
-        fields = [
-            each.with_type(inner)
-            if (inner := completed(each.type, unknown))
-            else declared_field(each.name, "json")
-            for each in kind
-        ]
+        fields = list(kind)
+        for index, each in enumerate(kind):
+            at = (*path, each.name)
+            if inner := completed(each.type, rules, at):
+                fields[index] = each.with_type(inner)
+            elif rules.is_rewritable or at not in rules.stored:
+                fields[index] = declared_field(each.name, "json")
+            else:  # readers cannot combine the empty lists of earlier files with text
+                fields[index] = rules.stored[at]
+                name = next_name(each.name, {x.name.lower() for x in fields})
+                fields.append(moved(declared_field(each.name, "json"), name))
         return pa.struct(fields) if fields else None
-    return unknown if kind == _UNKNOWN else kind
+    # Delta has no null type.
+    return pa.string() if kind == _UNKNOWN and rules.is_rewritable else kind

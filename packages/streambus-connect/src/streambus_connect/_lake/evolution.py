@@ -25,7 +25,7 @@ from streambus_connect._lake.scalars import (
 from streambus_connect.errors import ConfigError, InvalidRecordError
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping
+    from collections.abc import Container, Iterator, Mapping
 
 FieldPath: TypeAlias = tuple[str, ...]
 """The names that lead to a field. ``[]`` stands for the items of a list or map."""
@@ -140,10 +140,15 @@ def with_declared(
                 raise ConfigError("columns", f"{problem}; remove the entry, or rewrite the table")
             rounds = mark_of(old) == Mark.INTEGRAL and new.type == pa.float64()
             if not is_rewritable and (rounds or not is_readable_as(old.type, new.type)):
-                names = (f"{source}_{number}" for number in count(2))
-                name = next(each for each in names if each.lower() not in fields)
+                name = next_name(source, fields)
         fields[name.lower()] = moved(new.with_name(source), name)
     return pa.struct(fields.values())
+
+
+def next_name(source: str, taken: Container[str]) -> str:
+    """The column in which a field continues. The taken names are in lower case."""
+    names = (f"{source}_{number}" for number in count(2))
+    return next(each for each in names if each.lower() not in taken)
 
 
 def _with_encoding(old: Any, new: Any) -> Any:

@@ -149,8 +149,7 @@ def to_tables(
             problem = f"the value needs over {_CELLS_MAX} cells, counting absent fields"
             raise InvalidRecordError(f'{problem}; declare its lists as "json" in columns') from None
         refuse(flush.invalid)
-        unknown = pa.string() if rules.is_rewritable else pa.null()  # Delta has no null type
-        flush.kind = completed(flush.kind, unknown) or flush.kind
+        flush.kind = completed(flush.kind, rules) or flush.kind
         outdated = [
             index
             for index, arrays in flush.parts.items()
