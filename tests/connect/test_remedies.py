@@ -4,6 +4,7 @@ import json
 
 import pytest
 
+from streambus_client import Producer
 from streambus_connect._commands.output import command_arguments
 from streambus_connect._runtime.checkpoints import checkpoint_topic
 from tests.connect.commands import paste, rows
@@ -12,10 +13,9 @@ from tests.support.waiting import wait_until
 
 
 def remedy_of(pipeline, file, running):
-    running.task.arguments = command_arguments(str(file), pipeline.address)
     remedy = running.wait_for("failed").remedy
     running.stop()
-    return remedy
+    return remedy.replace("FILE", command_arguments(str(file), pipeline.address))
 
 
 def lose_checkpoint(pipeline, file):
@@ -82,3 +82,44 @@ def test_accepted_gap_keeps_retained_records_and_repeats_no_other_topic(pipeline
     paste(remedy, "--yes")
     pipeline.start(file).wait_for_records(2)
     assert sorted(events.values()) == numbers(4)
+
+
+def test_connector_of_another_type_continues_once_its_type_is_restored(pipeline):
+    (events := Events(pipeline.folder)).add(numbers(1))
+    (running := pipeline.start(pipeline.source(type=SOURCE, path=events.path))).wait_for_records(1)
+    running.stop()
+    file = pipeline.source(type="tail", paths=["app.log"], topic="events")
+    assert remedy_of(pipeline, file, pipeline.start(file)).startswith("restore that type")
+    events.add(numbers(1, 2))
+    pipeline.start(pipeline.source(type=SOURCE, path=events.path))
+    assert pipeline.values("events", 2) == numbers(2)
+
+
+def test_last_valid_checkpoint_replaces_a_foreign_record(pipeline):
+    (events := Events(pipeline.folder)).add(numbers(1))
+    file, topic = pipeline.source(type=SOURCE, path=events.path), checkpoint_topic("in")
+    (running := pipeline.start(file)).wait_for_records(1)
+    running.stop()
+    last = pipeline.records(topic)[-1]
+    with Producer(pipeline.address) as producer:
+        producer.send(topic, b"foreign", key=last.key)
+        assert remedy_of(pipeline, file, pipeline.start(file)).startswith("produce the last valid")
+        producer.send(topic, last.value, key=last.key)
+    events.add(numbers(1, 2))
+    pipeline.start(file)
+    assert pipeline.values("events", 2) == numbers(2)
+
+
+def test_source_without_a_position_adopts_its_slot_with_the_unread_changes(pipeline, database):
+    database.execute("create table t (id int primary key); insert into t values (1)")
+    file = pipeline.source(type="postgres", url=database.url, tables=["public.t"])
+    (running := pipeline.start(file)).wait_for_records(1)
+    running.stop()
+    pipeline.admin.delete_topic(checkpoint_topic("in"))
+    database.execute("delete from t")
+    secret = file.parent.name  # a password that is also in the command must not spoil it
+    pipeline.source(type="postgres", url=database.url, tables=["public.t"], password=secret)
+    [finding] = (x for x in rows(pipeline, "check", file, code=8) if x["level"] == "error")
+    paste(finding["remedy"], "--yes")
+    pipeline.start(file)
+    assert [json.loads(x)["op"] for x in pipeline.values("in.public.t", 3) if x] == ["r", "d"]

@@ -11,7 +11,7 @@ import copy
 import copyreg
 from typing import TYPE_CHECKING, Any, Self
 
-from streambus_protocol import ErrorCode
+from streambus_protocol import ErrorCode, MissingGrant
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -75,11 +75,16 @@ class InputError(InvalidArgumentError):
     Attributes:
         argument: the name of the file, or the quoted value.
         problem: the description of what is wrong, without the ``argument`` prefix.
+        reason: the ``problem`` without its ``remedy``.
+        remedy: what to write instead; may be empty.
     """
 
-    def __init__(self, argument: str, problem: str) -> None:
-        super().__init__(argument, problem)
-        self.problem = problem
+    def __init__(self, argument: str, problem: str, remedy: str = "") -> None:
+        text = f"{problem}; {remedy}" if remedy else problem
+        super().__init__(argument, text)
+        self.problem = text
+        self.reason = problem
+        self.remedy = remedy
 
 
 class EncodeError(InvalidArgumentError):
@@ -319,6 +324,11 @@ class TopicIsImportingError(BrokerError):
 
 class NotAllowedError(BrokerError):
     """Authentication failed, or the caller lacks the required permission."""
+
+    @property
+    def missing_grant(self) -> MissingGrant | None:
+        """The grant that would permit the operation, if the broker has named one."""
+        return MissingGrant.decode(self.detail)
 
 
 class SchemaRegistryError(ClientError):

@@ -11,6 +11,7 @@ Rules:
 from __future__ import annotations
 
 import logging
+import shlex
 from abc import ABC, abstractmethod
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -178,6 +179,7 @@ class Context:
         tables: The tables that differ from their source now, errors first.
         notes: Facts that ``check`` prints after its findings.
         absent_rows: By topic, the rows that a sink could not create from an incomplete change.
+        arguments: The brokers and the configuration file, quoted for the commands in remedies.
     """
 
     name: str
@@ -190,6 +192,12 @@ class Context:
     tables: tuple[TableState, ...] = ()
     absent_rows: dict[str, frozenset[int]] = field(default_factory=dict)
     notes: list[str] = field(default_factory=list)
+    arguments: str = "FILE"
+
+    def command(self, verb: str, *words: str, connector: str = "") -> str:
+        """A ``streambus connect`` command for a remedy, by default about this connector."""
+        rest = shlex.join([connector or self.name, *words])
+        return f"streambus connect {verb} {self.arguments} {rest}"
 
     def set_tables(self, states: Iterable[TableState]) -> None:
         """Replace ``tables``, and warn about the first ones."""

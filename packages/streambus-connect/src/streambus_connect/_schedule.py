@@ -178,7 +178,7 @@ class ScheduleSource(Source):
 
     def _check_clock(self) -> Iterator[Finding]:
         if (after_s := self._position.after_s) > time.time() + _LATE_S_MAX:
-            command = f"streambus connect reset FILE {self.context.name} --to latest"
+            command = f"{self.context.command('reset')} --to latest"
             problem = (
                 f"the clock went back, so no tick is due until {self._position.local(after_s)}"
             )

@@ -293,6 +293,7 @@ from streambus_protocol._messages.queues import (
     claim_checksum,
     retry_batch_max,
 )
+from streambus_protocol._messages.refusals import MissingGrant
 from streambus_protocol._messages.status import (
     BrokerCondition,
     BrokerHost,
@@ -592,6 +593,7 @@ __all__ = [
     "MarkerQuery",
     "MetadataRequest",
     "MetadataResponse",
+    "MissingGrant",
     "NamedTuple",
     "NewTokenRequest",
     "NewTokenResponse",

@@ -215,8 +215,8 @@ def _parse_integer(key: str, value: object, source: str) -> int:
     try:
         return parse(str(value))
     except InputError as error:
-        problem, _, remedy = error.problem.partition("; ")
-        raise SettingError(key, value, problem, remedy or "write digits", source) from error
+        remedy = error.remedy or "write digits"
+        raise SettingError(key, value, error.reason, remedy, source) from error
 
 
 def _as_choice(text: str, choices: tuple[str, ...]) -> str:

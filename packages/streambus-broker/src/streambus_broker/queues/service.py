@@ -293,8 +293,13 @@ class QueueService:
         return RedriveQueueResponse(tuple(results))
 
     def statuses(self) -> Iterator[tuple[str, QueuePartitionStatus]]:
-        """Yield the group and the status of each loaded partition."""
-        return ((each.owner.group, each.status()) for each in self._ready())
+        """Yield the group and the status of each loaded partition.
+
+        A partition that cannot store its state has an ``error``, besides its counts.
+        """
+        for each in self._ready():
+            error = ErrorCode.STORAGE_FAILED if each.writer.problem else 0
+            yield each.owner.group, each.status()._replace(error=error)
 
     # --- loading -------------------------------------------------------------------------------
 

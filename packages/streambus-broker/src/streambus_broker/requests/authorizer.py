@@ -14,7 +14,7 @@ from streambus_broker.controller.acl_checks import check_not_denied, grant_opera
 from streambus_broker.controller.grants import ADMIN, ANY_TOPIC, Grant
 from streambus_broker.errors import RefusedError
 from streambus_broker.security.principal import BROKER
-from streambus_protocol import COORDINATION_TOPIC, ErrorCode, NamedTuple
+from streambus_protocol import COORDINATION_TOPIC, ErrorCode, MissingGrant, NamedTuple
 
 if TYPE_CHECKING:
     from streambus_broker.controller.state import ClusterState
@@ -207,8 +207,8 @@ class GrantAuthorizer:
             what = f"{operation.value} {resource.kind} {resource.name}".rstrip()
             if operation.value == resource.kind == "audit":
                 what = "read the audit log"
-            command = f"streambus grant {shlex.quote(caller.name)} {wanted}"
-            detail = f"{caller.name} may not {what}: `{command}`"
+            arguments = f"{shlex.quote(caller.name)} {wanted}"
+            detail = MissingGrant(f"{caller.name} may not {what}", arguments).encode()
             if operation is Operation.DESCRIBE and resource.kind in (
                 "topic",
                 "group",

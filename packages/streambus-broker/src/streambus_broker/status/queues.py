@@ -75,11 +75,10 @@ def _last_given_up_s(
 
 def _symptoms(status: QueuePartitionStatus, now_ms: int) -> Iterator[tuple[str, float, int]]:
     """Yield codes, each with the time that it must last, and a count whose change restarts it."""
-    if status.error:
+    if status.error:  # the state cannot be loaded or stored
         yield "queue_state_failing", _LASTING_S, 0
     elif status.problem:  # the limit on failed records lasts only with a problem
-        what = "dead_letters" if status.problem.startswith("dead letters") else "state"
-        yield f"queue_{what}_failing", _LASTING_S, 0
+        yield "queue_dead_letters_failing", _LASTING_S, 0
     elif status.limit == "waiting":
         yield "queue_waiting_limit", _LASTING_S, 0
     elif status.limit == "remote":

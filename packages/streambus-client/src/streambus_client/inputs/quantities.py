@@ -53,9 +53,9 @@ def normalize(text: str) -> str:
     return "".join(str(int(each)) if each.isdecimal() else each for each in plain)
 
 
-def invalid(text: str, problem: str) -> InputError:
+def invalid(text: str, problem: str, remedy: str = "") -> InputError:
     """Build the error for an invalid user-supplied value."""
-    return InputError(repr(text if len(text) <= 60 else text[:60] + "..."), problem)
+    return InputError(repr(text if len(text) <= 60 else text[:60] + "..."), problem, remedy)
 
 
 def parse_integer(text: str) -> int:
@@ -77,15 +77,15 @@ def parse_size(text: str) -> int:
     sign, rest = _split_sign(text)
     part = re.fullmatch(_PART, rest)
     if part is None:
-        return sign * _integer(text, rest, f"is not a size; {_SIZES}")
+        return sign * _integer(text, rest, "is not a size", _SIZES)
     number, unit = part.groups()
     factor = _SIZE_BYTES.get(unit.lower())
     if factor is not None:
         return sign * _rounded(text, *_scaled(number, factor), "byte")
     if f"{unit.lower()}ib" in _SIZE_BYTES:
         stem = number + unit.upper()
-        raise invalid(text, f"is ambiguous; write {stem}iB (powers of 1024) or {stem}B (of 1000)")
-    raise invalid(text, f"has an unknown unit {unit!r}; {_SIZES}")
+        raise invalid(text, "is ambiguous", f"write {stem}iB (powers of 1024) or {stem}B (of 1000)")
+    raise invalid(text, f"has an unknown unit {unit!r}", _SIZES)
 
 
 def parse_duration_ms(text: str, *, needs_unit: bool = False) -> int:
@@ -101,7 +101,7 @@ def parse_duration_ms(text: str, *, needs_unit: bool = False) -> int:
     """
     sign, rest = _split_sign(text)
     if re.fullmatch(_NUMBER, rest) and not needs_unit:
-        return sign * _integer(text, rest, f"is not a whole number of milliseconds; {_DURATIONS}")
+        return sign * _integer(text, rest, "is not a whole number of milliseconds", _DURATIONS)
     return sign * _rounded(text, _duration_ns(text, rest), _DURATION_NS["ms"], "millisecond")
 
 
@@ -120,20 +120,20 @@ def parse_duration_s(text: str) -> float:
 def _split_sign(text: str) -> tuple[int, str]:
     plain = normalize(text)
     if re.search(r"\d,\d", plain):
-        raise invalid(text, "has an ambiguous comma; write 1500 or 1.5")
+        raise invalid(text, "has an ambiguous comma", "write 1500 or 1.5")
     if plain.startswith(("+", "-")):
         return (-1 if plain[0] == "-" else 1), plain[1:]
     return 1, plain
 
 
-def _integer(text: str, number: str, problem: str) -> int:
+def _integer(text: str, number: str, problem: str, remedy: str = "") -> int:
     if re.fullmatch(r"[1-9]\d{0,2}(?:\.\d{3})+", number):
-        raise invalid(text, "is ambiguous; write it without a thousands separator or decimals")
+        raise invalid(text, "is ambiguous", "write it without a thousands separator or decimals")
     if re.fullmatch(_NUMBER, number):
         numerator, denominator = _scaled(number, 1)
         if numerator % denominator == 0:
             return numerator // denominator
-    raise invalid(text, problem)
+    raise invalid(text, problem, remedy)
 
 
 def _scaled(number: str, factor: int) -> tuple[int, int]:
@@ -155,13 +155,15 @@ def _duration_ns(text: str, rest: str) -> int:
         pairs = zip(iso.groups(), "wdhms", strict=True)
         rest = "".join(number + unit for number, unit in pairs if number)
     if not re.fullmatch(f"(?>{_PART})+", rest):
-        raise invalid(text, f"is not a duration; {_DURATIONS}")
+        raise invalid(text, "is not a duration", _DURATIONS)
     total_ns = 0
     for number, unit in re.findall(_PART, rest):
         if unit == "M":
-            raise invalid(text, "is ambiguous: M may mean minutes or months; write m, or days as d")
+            raise invalid(
+                text, "is ambiguous: M may mean minutes or months", "write m, or days as d"
+            )
         if unit.lower() not in _DURATION_NS:
-            raise invalid(text, f"has an unknown unit {unit!r}; {_DURATIONS}")
+            raise invalid(text, f"has an unknown unit {unit!r}", _DURATIONS)
         numerator, denominator = _scaled(number, _DURATION_NS[unit.lower()])
         total_ns += -(-numerator // denominator)
     return total_ns

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 import shlex
 from contextlib import contextmanager, suppress
 from dataclasses import replace
@@ -138,10 +137,8 @@ class _Check:
         except BaseException as error:  # noqa: BLE001 - also a panic in a native library
             problem = self._task.describe(error)
             remedy = (error.remedy if isinstance(error, ConnectError) else "") or remedy
-            detail = error.detail if isinstance(error, NotAllowedError) else ""
-            grant = re.match(r"(.*): `(streambus grant .*)`", detail)
-            if grant:
-                problem, remedy = grant[1], grant[2] + self._brokers
+            if isinstance(error, NotAllowedError) and (grant := error.missing_grant):
+                problem, remedy = grant.problem, grant.command + self._brokers
                 if any(each.remedy == remedy for each in self._findings):
                     return
             self._findings.append(Finding(problem, remedy))

@@ -49,7 +49,7 @@ def _require_stopped(session: Session) -> set[str]:
     for each in statuses:
         if each.state not in ("stopped", "failed", "lost"):
             where = each.owner or "an unknown host"
-            raise FatalError(f"{each.name} is {each.state} on {where}; stop it first")
+            raise FatalError(f"{each.name} is {each.state} on {where}", remedy="stop it first")
     return {each.owner for each in statuses if each.state == "failed"}
 
 

@@ -22,7 +22,7 @@ def run_connectors(
 ) -> int:
     """Run the supervisor, and return the exit code."""
     if not hasattr(signal, "SIGHUP"):
-        raise FatalError("connectors need Linux or macOS; use WSL or a container")
+        raise FatalError("connectors need Linux or macOS", remedy="use WSL or a container")
     logging.basicConfig(format="%(asctime)s %(levelname)s %(message)s", level=logging.INFO)
     setup = Setup(brokers, command_arguments(file, brokers), stall_timeout_s)
     supervisor = Supervisor(file, names, setup)

@@ -32,7 +32,7 @@ class Session(ExitStack):
         """Load a connector. Within the block, all output goes to stderr without its secrets."""
         with redirect_stdout(sys.stderr):
             task = Task(load_connector(section), self.cluster, self.admin)
-        task.arguments = self.arguments
+        task.context.arguments = self.arguments
         log = TaskLog(task, sys.stderr)
         with redirect_stdout(log), redirect_stderr(log), exit_on_error():
             yield task

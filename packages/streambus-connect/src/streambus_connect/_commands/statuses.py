@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from streambus_client.errors import GroupNotFoundError, TopicNotFoundError
 from streambus_connect._commands.output import Output, table
 from streambus_connect._runtime.cluster import retained_offsets
-from streambus_connect._runtime.progress import NO_TOPIC, measure
+from streambus_connect._runtime.progress import measure
 from streambus_connect._runtime.status import LOST_AFTER_S, STATUS_TOPIC, Status, describe_snapshot
 from streambus_connect.errors import ConfigError
 
@@ -67,10 +67,13 @@ def _measure(session: Session, section: Section) -> Status | ConfigError:
 
 def _updated(status: Status, now: Status | ConfigError) -> Status:
     if isinstance(now, ConfigError):
-        now = replace(status, warnings=(f"the figures are from the last report: {now}",))
+        now = replace(
+            status, warnings=(f"the figures are from the last report: {now}",), backlog_warnings=1
+        )
     status.type, status.lag = now.type, now.lag
-    reported = (text for text in status.warnings if not text.startswith(NO_TOPIC))
-    status.warnings = tuple(dict.fromkeys((*reported, *now.warnings)))
+    reported = status.warnings[status.backlog_warnings :]
+    status.warnings = tuple(dict.fromkeys((*now.warnings, *reported)))
+    status.backlog_warnings = now.backlog_warnings
     if now.retained_bytes is not None or status.state in ("stopped", "lost"):
         status.retained_bytes = now.retained_bytes
     return status

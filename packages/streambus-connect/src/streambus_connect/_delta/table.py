@@ -47,7 +47,9 @@ set a property while it rewrites rows, so the checksum tells whether both commit
 def _check_partitions(name: str, values: Any) -> None:
     """Each value becomes a folder's name, and text in the log."""
     if values.type == pa.binary():
-        raise FatalError(f"the library alters bytes in the partition column {name}; use another")
+        raise FatalError(
+            f"the library alters bytes in the partition column {name}", remedy="use another"
+        )
     texts = values.cast(pa.string()).unique().drop_null().to_pylist()
     if pa.types.is_floating(values.type):  # the library writes no exponent
         texts = [f"{Decimal(each):f}" for each in texts]

@@ -283,9 +283,7 @@ class Members:
                 problem, first = _MISSED[reason]
                 needs_removal = reason in _REMOVALS or not (table.layout.key or reason == "events")
                 steps = [first, _EMPTY if needs_removal and not self.can_replace else ""]
-                remedy = " ".join(
-                    [*filter(None, steps), snapshot_remedy(self._context.name, [name])]
-                )
+                remedy = " ".join([*filter(None, steps), snapshot_remedy(self._context, [name])])
                 # Detaching is the usual way to expire rows that a lake keeps.
                 is_error = reason not in ("detach", "emptied")
                 code = "truncate" if reason == "emptied" else reason

@@ -15,7 +15,7 @@ from streambus_connect.errors import FatalError, GapError
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from streambus_connect._plugin import Json
+    from streambus_connect._plugin import Context, Json
     from streambus_connect._postgres.settings import PostgresSettings
 
 Place = tuple[int, int]
@@ -325,10 +325,10 @@ class History(NamedTuple):
         return None
 
 
-def gap_error(problem: str, connector: str, tables: Iterable[str] = ()) -> GapError:
+def gap_error(problem: str, context: Context) -> GapError:
     """An error that names the reset which accepts the gap."""
     remedy = (
-        f"{snapshot_remedy(connector, tables)}. Only sql and delta sinks in the mode cdc then"
+        f"{snapshot_remedy(context, ())}. Only sql and delta sinks in the mode cdc then"
         " remove the rows that are gone"
     )
     return StartGapError(f"{problem}, so changes may be missing", remedy)

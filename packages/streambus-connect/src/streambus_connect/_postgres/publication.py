@@ -291,7 +291,7 @@ class Publication:
         """Raise `GapError` unless this is the position's publication."""
         if self.oid != position.publication:
             problem = f"the publication {self.name} was dropped or replaced"
-            raise gap_error(problem, self._context.name)
+            raise gap_error(problem, self._context)
 
     def pause(self, table: Table) -> TableState | None:
         """Why a table cannot be copied or streamed completely, if it cannot."""
@@ -311,7 +311,7 @@ class Publication:
         member = self._position.tables.get(name) if self._position else None
         if member and not table.member().continues(member):
             problem = f"{name} was re-created, or left the publication {self.name}"
-            remedy = snapshot_remedy(self._context.name, [name])
+            remedy = snapshot_remedy(self._context, [name])
             return TableState(name, "paused", "interrupted", problem, remedy)
         return None
 

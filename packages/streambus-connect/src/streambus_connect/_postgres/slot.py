@@ -92,8 +92,8 @@ class Slot:
         while (state := self.state()) and (pid := state.active_pid):
             if time.monotonic() > deadline:
                 raise error(
-                    f"the slot {self.name} is in use by server process {pid};"
-                    " each source needs a slot of its own"
+                    f"the slot {self.name} is in use by server process {pid}",
+                    remedy="each source needs a slot of its own",
                 )
             time.sleep(0.02)
         return state
@@ -133,13 +133,13 @@ class Slot:
             problem = f"is at {format_lsn(state.lsn)}, ahead of the stored {format_lsn(lsn_max)}"
         else:
             return state.lsn
-        raise gap_error(f"the slot {self.name} {problem}", self._context.name)
+        raise gap_error(f"the slot {self.name} {problem}", self._context)
 
     def verify(self, position: Position) -> None:
         """Raise `GapError` unless the position can be resumed. Adopt the server's timeline."""
         history, state = self.history(), self.state()
         if problem := history.divergence(position):
-            raise gap_error(problem, self._context.name)
+            raise gap_error(problem, self._context)
         # A running source may have advanced the slot since the position was read.
         self.confirmed(None if state and state.active_pid else position.lsn)
         position.timeline = history.timeline
@@ -159,7 +159,7 @@ class Slot:
                 if last != expected or begin.lsn == position.lsn:
                     break
         if last != expected:
-            raise gap_error("the database was restored to an earlier state", self._context.name)
+            raise gap_error("the database was restored to an earlier state", self._context)
 
     def unreadable(self, publication: str, lsn: int) -> list[tuple[int, int]]:
         """The range after an LSN, if any, in which the publication did not exist.
@@ -187,7 +187,7 @@ class Slot:
         """Advance a position from the slot's to Debezium's last record, confirming nothing."""
         end_lsn = self.history().lsn
         if max(offset.lsn, offset.lsn_commit or 0) > end_lsn:
-            raise gap_error("Debezium's offset is beyond the server's WAL", self._context.name)
+            raise gap_error("Debezium's offset is beyond the server's WAL", self._context)
         if offset.message == "COMMIT" and (offset.lsn_commit or 0) >= position.lsn:
             position.start_at(offset.lsn_commit or 0)
             return

@@ -134,7 +134,7 @@ class PostgresSource(TableSource):
                     f"the slot {self._slot.name} belongs to another source or cluster, or this"
                     " source's position was deleted",
                     "set another slot, or continue at this one if no other source needs it, with"
-                    f" `streambus connect reset FILE {self.context.name} --accept-gap`",
+                    f" `{self.context.command('reset')} --accept-gap`",
                 )
             self._slot.confirmed()
             if not self._publication.oid:

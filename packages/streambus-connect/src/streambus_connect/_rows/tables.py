@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import re
-import shlex
 import zlib
 from abc import abstractmethod
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, ClassVar, NamedTuple
 
-from streambus_connect._plugin import Finding, Json, Positions, Sink, Source
+from streambus_connect._plugin import Context, Finding, Json, Positions, Sink, Source
 from streambus_connect.errors import OutageError
 
 if TYPE_CHECKING:
@@ -33,10 +32,9 @@ def topic_suffix(table: str, *, has_checksum: bool = False) -> str:
     return re.sub(r"[^A-Za-z0-9._-]", "_", table) + checksum
 
 
-def snapshot_remedy(connector: str, tables: Iterable[str]) -> str:
-    """The advice to copy some tables again, or all."""
-    options = "".join(f" {shlex.quote(each)}" for each in tables)
-    command = f"streambus connect reset FILE {connector} --snapshot{options}"
+def snapshot_remedy(context: Context, tables: Iterable[str], source: str = "") -> str:
+    """The advice to copy some tables again, or all. A sink names their ``source``."""
+    command = context.command("reset", "--snapshot", *tables, connector=source)
     return f"copy the rows again with `{command}`"
 
 

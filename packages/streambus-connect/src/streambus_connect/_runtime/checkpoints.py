@@ -74,10 +74,10 @@ def _last_checkpoint(task: Task) -> tuple[Record | None, bytes | None]:
             elif record.key == _EXTENSION_KEY:
                 extension = record.value
     if last is None and task.has_checkpoint:
-        words = f"{task.connector.name} {task.connector.plugin.restart_option}"
+        command = f"{task.context.command('reset')} {task.connector.plugin.restart_option}"
         raise GapError(
             f"{topic} was deleted, so the position is lost",
-            remedy=f"run `streambus connect reset FILE {words}`, which may repeat records",
+            remedy=f"run `{command}`, which may repeat records",
         )
     task.has_checkpoint = last is not None
     return last, extension

@@ -257,7 +257,7 @@ class Coverage:
         for (topic, _), entry in self.entries.items():
             for reason in filter(None, (entry.missed, "values" if entry.absent else None)):
                 snapshot = self.snapshot_remedy(topic) or "request a snapshot at the source"
-                reset = f"streambus connect reset FILE {self._task.connector.name} --topic {topic}"
+                reset = self._task.context.command("reset", "--topic", topic)
                 problem, remedy = (
                     each.format(topic=topic, reset=reset, snapshot=snapshot)
                     for each in _MISSED[reason]

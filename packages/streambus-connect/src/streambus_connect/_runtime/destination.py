@@ -38,9 +38,7 @@ def _split(batches: list[RecordColumns], cut: int) -> _Parts:
 def gap_error(task: Task, problem: str, where: TopicPartition) -> GapError:
     """The error for records that a sink can no longer read."""
     partition = f"{where.topic}:{where.partition}"
-    command = (
-        f"streambus connect reset FILE {task.connector.name} --to earliest --topic {partition}"
-    )
+    command = task.context.command("reset", "--to", "earliest", "--topic", partition)
     return GapError(problem, remedy=f"to accept the gap, run `{command}`")
 
 
@@ -126,8 +124,7 @@ def refuse_repeats(task: Task, sink: Sink, partitions: Collection[TopicPartition
             f"the sink {name} has already written {min(ahead)} to this destination",
             remedy="to continue"
             f" after it, restore that name or set `initial_position = {{ {', '.join(pairs)} }}`;"
-            f" to write the records again, run `streambus connect reset FILE {task.connector.name}"
-            " --to earliest`",
+            f" to write the records again, run `{task.context.command('reset')} --to earliest`",
         )
 
 

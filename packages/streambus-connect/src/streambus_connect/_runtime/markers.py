@@ -117,7 +117,7 @@ class MarkerReader:
         """How to request a snapshot that replaces a topic's rows, if its source has such."""
         match self.by_topic.get(topic):
             case [Marker(connector=name, table=table)]:
-                return snapshot_remedy(name, [f"{table.schema}.{table.table}"])
+                return snapshot_remedy(self._task.context, [f"{table.schema}.{table.table}"], name)
         return None
 
 

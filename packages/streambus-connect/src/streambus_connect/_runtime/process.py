@@ -80,7 +80,7 @@ def main(commands: BinaryIO, output: BinaryIO) -> None:
         output.write(msgspec.json.encode(status) + b"\n")
         return
     task.status = replace(status, type=task.status.type, tasks=task.status.tasks)
-    task.arguments, task.failures = setup.arguments, min(status.restarts, 1)
+    task.context.arguments, task.failures = setup.arguments, min(status.restarts, 1)
     sys.stdout = sys.stderr = TaskLog(task, sys.stderr)
     logging.basicConfig(format=f"%(asctime)s %(levelname)s {section.name}: %(message)s", force=True)
     logging.captureWarnings(True)

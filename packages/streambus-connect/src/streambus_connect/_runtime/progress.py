@@ -14,8 +14,6 @@ if TYPE_CHECKING:
     from streambus_client import GroupPartitionInfo
     from streambus_connect._runtime.task import Task
 
-NO_TOPIC = "no topic matches"
-
 
 def input_topics(task: Task) -> tuple[list[str], list[str]]:
     """The topics that a sink reads, and its names and patterns that match none."""
@@ -52,7 +50,7 @@ def measure(task: Task) -> None:
         lags = {where: x.lag for where, x in group_partitions(task).items() if x.lag is not None}
         retained = retained_offsets(task.admin, *topics)
         status.lag = sum(lags.get(where, len(offsets)) for where, offsets in retained.items())
-        status.warnings = tuple(f"{NO_TOPIC} {each}; waiting for one" for each in missing)
+        status.warnings = tuple(f"no topic matches {each}; waiting for one" for each in missing)
     except Exception as error:  # noqa: BLE001 - a plugin can raise anything
         status.lag = status.retained_bytes = None
         status.warnings = (f"cannot measure the backlog: {task.describe(error)}",)

@@ -42,6 +42,7 @@ class Status(msgspec.Struct, kw_only=True):
         snapshot: The progress of a source's snapshot.
         tables: The tables that differ from their source, each with a reason and a remedy.
         warnings: The plugin's latest warnings.
+        backlog_warnings: How many of the first ``warnings`` are from measuring the backlog.
         error: The last error, which remains after recovery.
         error_ms: When the last error occurred.
         remedy: What an operator should do about the last error, if that is known.
@@ -64,6 +65,7 @@ class Status(msgspec.Struct, kw_only=True):
     snapshot: Snapshot | None = None
     tables: tuple[TableState, ...] = ()
     warnings: tuple[str, ...] = ()
+    backlog_warnings: int = 0
     error: str | None = None
     error_ms: int | None = None
     remedy: str | None = None

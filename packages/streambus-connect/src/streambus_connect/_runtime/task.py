@@ -6,7 +6,6 @@ import dataclasses
 import io
 import logging
 import math
-import re
 import threading
 import time
 from collections import Counter
@@ -50,7 +49,6 @@ class Task:
         refusals: The dead letters of each topic since a sink last delivered one of its records.
         blocked_topics: The topics whose records wait for an unavailable partition.
         paused_topics: The state of each topic that waits for its table or for a snapshot.
-        arguments: Replaces ``FILE`` in the commands that messages suggest.
         active_at: When the task last showed that it is not blocked, on the monotonic clock.
         stalled_after_s: The time after ``active_at`` from which the task reports a stall.
     """
@@ -75,7 +73,6 @@ class Task:
         self.refusals: Counter[str] = Counter()
         self.blocked_topics: set[str] = set()
         self.paused_topics: dict[str, TableState] = {}
-        self.arguments = "FILE"
         self.active_at, self.stalled_after_s = time.monotonic(), math.inf
 
     @contextmanager
@@ -128,12 +125,13 @@ class Task:
     def describe(self, error: BaseException) -> str:
         """An error's message, without secrets."""
         prefix = "" if isinstance(error, ConnectError) else f"{type(error).__name__}: "
-        return self.connector.redact(f"{prefix}{error}")[:_ERROR_CHARACTERS_MAX]
+        return self.display(f"{prefix}{error}")[:_ERROR_CHARACTERS_MAX]
 
     def display(self, text: str) -> str:
-        """Remove the secrets from a text, and complete the commands that it suggests."""
-        text = self.connector.redact(text)
-        return re.sub(r"(connect \w+) FILE\b", lambda found: f"{found[1]} {self.arguments}", text)
+        """Remove the secrets from a text. The file's path stays, so that commands can be pasted."""
+        redact, arguments = self.connector.redact, f" {self.context.arguments} "
+        parts = text.split(arguments) if "/" in arguments else [text]
+        return arguments.join(map(redact, parts))
 
     def _table_states(self) -> Iterator[TableState]:
         yield from self.context.tables
@@ -158,6 +156,7 @@ class Task:
             dataclasses.replace(x, problem=self.display(x.problem), remedy=self.display(x.remedy))
             for x in (() if status.state == "standby" else self._table_states())
         )
+        status.backlog_warnings = len(status.warnings)
         status.warnings = tuple(map(self.display, (*status.warnings, *self.context.warnings)))
         status.error = status.error and self.display(status.error)
         status.remedy = status.remedy and self.display(status.remedy)

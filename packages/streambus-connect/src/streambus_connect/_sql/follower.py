@@ -83,7 +83,7 @@ class Follower:
             return migration.retire(definition)
         if not migration.exists:
             if not is_replaced and any(each.fingerprint for each in at.values()):
-                reset = f"streambus connect reset FILE {sink.context.name} --topic {topic}"
+                reset = f"{sink.context.command('reset')} --topic {topic}"
                 problem = f"the table of {topic} is gone, and a new one would lack earlier rows"
                 raise MigrationError(topic, Finding(problem, f"run `{reset} --to earliest`"))
             same = sink.source_tables[topic].name, definition.oid, "renamed"

@@ -83,8 +83,8 @@ class Ownership:
         try:
             return msgspec.json.decode(text, type=Owned) if text else None
         except msgspec.DecodeError as error:
-            problem = f"a newer release has written {self._offsets}; upgrade this one"
-            raise FatalError(problem) from error
+            problem = f"a newer release has written {self._offsets}"
+            raise FatalError(problem, remedy="upgrade this one") from error
 
     def name_of(self, topic: str) -> str | None:
         """The table that follows a topic, if exactly one does."""

@@ -74,14 +74,14 @@ def _blames_record(error: psycopg.Error) -> bool:
 
 
 @contextmanager
-def _table_errors(topic: str) -> Iterator[None]:
+def _table_errors(context: Context, topic: str) -> Iterator[None]:
     """Blame a missing grant or partition on its table, so that other tables can continue."""
     try:
         yield
     except (psycopg.errors.InsufficientPrivilege, psycopg.errors.CheckViolation) as error:
         if _blames_record(error):
             raise
-        remedy = "run `streambus connect check FILE`, which prints the missing grants"
+        remedy = f"run `{context.command('check')}`, which prints the missing grants"
         remedy = "add a partition" if isinstance(error, psycopg.IntegrityError) else remedy
         raise TableError(topic, Finding(str(error.diag.message_primary), remedy)) from error
 
@@ -164,7 +164,9 @@ class SqlSink(TableSink):
                 return {}
             rows = database.execute(_READ.format(self._offsets), [self.context.name]).fetchall()
         if any(row[-1] != _VERSION for row in rows):
-            raise FatalError(f"a newer release has written {self._offsets}; upgrade this one")
+            raise FatalError(
+                f"a newer release has written {self._offsets}", remedy="upgrade this one"
+            )
         found = {TopicPartition(*row[:2]): Position(*row[2:4]) for row in rows}
         return {where: found[where] for where in partitions if where in found}
 
@@ -194,7 +196,7 @@ class SqlSink(TableSink):
                 parts = self._table(database, topic, records)
                 if topic not in self._tables:
                     self._add_table(database, topic, parts)
-                with _table_errors(topic):
+                with _table_errors(self.context, topic):
                     for writer in self._write_topic(database, quoted(parts, "."), records):
                         before = absent.get(topic, self.context.absent_rows.get(topic))
                         absent[topic] = absent_after(before, writer.effects, writer.unmatched())

@@ -104,7 +104,7 @@ def encode_position(host: str, cursors: list[Cursor]) -> Json:
 def decode_position(position: Json | None) -> TailPosition:
     """Validate a position; raise `FatalError` if it is not one of this release."""
     if isinstance(position, dict) and position.get("version", _VERSION) != _VERSION:
-        raise FatalError("a newer release wrote the position; upgrade streambus-connect")
+        raise FatalError("a newer release wrote the position", remedy="upgrade streambus-connect")
     try:
         decoded = msgspec.convert(position or {}, TailPosition)
     except msgspec.ValidationError as error:

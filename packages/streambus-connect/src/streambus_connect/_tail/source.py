@@ -126,7 +126,7 @@ class TailSource(Source):
             raise FatalError(
                 f"the position describes files of the host {stored.host}",
                 remedy="give each host's connector its own name, or run"
-                f" `streambus connect reset FILE {self.context.name} --to earliest`",
+                f" `{self.context.command('reset')} --to earliest`",
             )
         self._refuse_gaps()
         if stored.filestream:
@@ -146,7 +146,7 @@ class TailSource(Source):
                 f"at least {gaps[0].unread_bytes} unread bytes after byte {gaps[0].offset} of"
                 f" {gaps[0].path} are gone{others}",
                 remedy="to continue without them, run"
-                f" `streambus connect reset FILE {self.context.name} --accept-gap`",
+                f" `{self.context.command('reset')} --accept-gap`",
             )
 
     def _states(self) -> Iterator[TableState]:
@@ -160,7 +160,7 @@ class TailSource(Source):
         for cursor in (each.cursor for each in self._tracker.files if each.cursor.is_suspect):
             path = os.fsencode(cursor.path).decode(errors="replace")
             problem = f"possible gap: any lines after byte {cursor.offset} of {path} are unread"
-            command = f"streambus connect reset FILE {self.context.name} --accept-gap"
+            command = f"{self.context.command('reset')} --accept-gap"
             remedy = f"to accept that, stop the source and run `{command}`"
             yield TableState(path, "stale", "possible_gap", problem, remedy)
 
@@ -194,7 +194,7 @@ class TailSource(Source):
                 offset = os.fstat(file.descriptor).st_size if offset is None else offset
                 file.seek_line(offset)
                 return offset - file.cursor.offset
-        raise OutageError(f"cannot open {file.cursor.path}; try again")
+        raise OutageError(f"cannot open {file.cursor.path}", remedy="try again")
 
     def read(self, limits: Limits) -> tuple[list[SourceRecord], Json]:
         """Read a chunk of each name in turn. A name's rotated files come first."""
@@ -284,7 +284,9 @@ class TailSource(Source):
             return super().reset(position, request)
         self._tracker.scan()
         if unread := next(self._tracker.untracked(self._tracker.matches), None):
-            raise OutageError(f"cannot read {unread[0]}; `streambus connect check` shows why")
+            raise OutageError(
+                f"cannot read {unread[0]}", remedy="`streambus connect check` shows why"
+            )
         for file in self._tracker.files:
             self._seek(file)
         return self._position()

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-import shlex
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
@@ -118,15 +117,17 @@ class Passes:
     def _unrepaired(self, pair: Pair, refusal: str | None) -> Obstacle:
         if refusal or pair.result.missing or pair.result.changed:
             problem = f"cannot repair all rows: {refusal or 'their values may not fit the columns'}"
-            snapshot = snapshot_remedy(self._task.connector.name, [pair.table.name])
+            snapshot = snapshot_remedy(self._task.context, [pair.table.name])
             return Obstacle("refused", problem, f"fix the destination and {AGAIN}, or {snapshot}")
         remedy = f"if it has no other writer, set exclusive = true and run {self._command(pair)}"
         problem = f"{pair.copy.name} has rows that may belong to another writer"
         return Obstacle("others", problem, f"{remedy}; otherwise pass --ignore-extra")
 
     def _command(self, pair: Pair, *options: str) -> str:
-        words = [pair.task.connector.name, "--table", pair.table.name, "--repair", *options]
-        return f"`streambus connect verify FILE {shlex.join(words)}`"
+        command = pair.task.context.command(
+            "verify", "--table", pair.table.name, "--repair", *options
+        )
+        return f"`{command}`"
 
     def _pass(self, pairs: list[Pair]) -> None:
         self._await_source(pairs)
@@ -239,7 +240,7 @@ class Passes:
                     ", which keeps truncated or detached rows; omit --ignore-extra to remove them"
                 )
         if pair.lacking or (not copy.columns and (result.rows or copy.exists)):
-            snapshot = snapshot_remedy(self._task.connector.name, [pair.table.name])
+            snapshot = snapshot_remedy(self._task.context, [pair.table.name])
             remedy = snapshot if copy.awaits_values else f"create it, and {repair}"
             if not copy.exists:
                 result.missing = result.rows
