@@ -543,6 +543,22 @@ def test_dated_rotations_are_read_in_order(tail, pause, name, compression):
     assert not tail.states()
 
 
+def test_rotations_with_truncated_times_are_read_once(tail, pause):
+    second = int(time.time()) - 60
+    append(b"0\n")
+    os.utime(LOG, (second + 0.5,) * 2)
+    assert tail.lines() == [b"0"]
+    pause()
+    for number in (3, 2, 1):
+        append(b"%d\n" % number)
+        Path(f"{LOG}.{number}.gz").write_bytes(gzip.compress(LOG.read_bytes()))
+        os.utime(LOG, (second + 0.6,) * 2)
+        os.utime(f"{LOG}.{number}.gz", (second,) * 2)
+        LOG.unlink()
+    append(b"new\n")
+    assert tail.lines() + tail.lines() + tail.lines() == [b"3", b"2", b"1", b"new"]
+
+
 def test_briefly_missing_folder_keeps_its_offsets(tail, pause, clock):
     tail.paths = ("sub/**/*.log",)
     Path("sub").mkdir()

@@ -87,6 +87,12 @@ def dated_like(folder: Path) -> list[str]:
     return [each for each in others if re.fullmatch(_numbered_like(folder.name), Path(each).name)]
 
 
+def is_older(path: str, status: os.stat_result, time_ns: int) -> bool:
+    """Whether a file was certainly last written before a time. bzip2 keeps only whole seconds."""
+    is_truncated = path.endswith(COMPRESSED) and status.st_mtime_ns % 10**9 == 0
+    return status.st_mtime_ns + (10**9 - 1 if is_truncated else 0) < time_ns
+
+
 def in_rotation_order(files: dict[str, os.stat_result]) -> dict[str, os.stat_result]:
     """Sort by modification time. Compressed files come first if their dated names confirm that.
 

@@ -34,6 +34,7 @@ from streambus_connect._tail.file import TailedFile, is_prefix
 from streambus_connect._tail.listing import (
     dated_like,
     in_rotation_order,
+    is_older,
     matching_files,
     name_matches,
     regular_files,
@@ -301,7 +302,7 @@ class Tracker:
         since_ns = cursor.modified_ns - (_COPY_NS_MAX if cursor.offset else 0)
         rotations = self._rotations(cursor, is_verified=cursor.offset > 0).items()
         for path, status in sorted(rotations, key=lambda x: x[1].st_mtime_ns < cursor.modified_ns):
-            if status.st_mtime_ns < since_ns:
+            if is_older(path, status, since_ns):
                 continue
             try:
                 if status.st_ino == file.copy_inode or file.is_copied_to(
@@ -408,7 +409,7 @@ class Tracker:
         for path, status in self.untracked(self._rotations(newest, is_verified=False)):
             if newest.inode == _NO_INODE and 0 < since_ns - status.st_mtime_ns <= _COPY_NS_MAX:
                 self.gaps = [x for x in self.gaps if x is not newest]  # it ends before the offset
-            if status.st_mtime_ns < since_ns or (is_copied and is_prefix(path, base)):
+            if is_older(path, status, since_ns) or (is_copied and is_prefix(path, base)):
                 continue  # it is older, or a copy whose truncation has yet to follow
             if newest.path.endswith(".tmp") and regular_files([newest.path]):
                 continue  # the temporary file is being copied or compressed
