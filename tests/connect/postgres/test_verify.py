@@ -325,3 +325,16 @@ def test_printed_repair_keeps_truncated_rows(copies):
     assert "--ignore-extra`" in verify(copies, "--ignore-extra", code=8)["copy", "t"]["remedy"]
     paste(remedy)
     assert len(copies.rows("copy", "t")) == 21
+
+
+def test_printed_repair_keeps_detached_rows(copies):
+    del copies.settings["lake"]
+    copies.settings["copy"]["follow_migrations"] = True
+    copies.settings["shop"]["tables"] = ["public.t"]
+    copies.sql(f"{TABLE} partition by range (id); create table old partition of t default; {FILL}")
+    copies.start()
+    verify(copies)
+    copies.sql("alter table t detach partition old")
+    shop = copies.running["shop"]
+    shop.wait(lambda: [each for each in shop.status.tables if each.reason == "detach"])
+    assert "omit --ignore-extra" in verify(copies, code=8)["copy", "t"]["remedy"]

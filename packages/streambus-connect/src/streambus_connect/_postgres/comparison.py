@@ -85,6 +85,14 @@ class ComparedSource(PostgresSource):
         shapes = {name: each.shape for name, each in stored.tables.items()}
         return {x for x in tables if x in stored.pending or shapes.get(x) != tables[x].revision}
 
+    def keeps_rows(self, position: Json, name: str, *, follows_truncate: bool) -> bool:
+        """Whether a sink may have kept a table's truncated or detached rows on purpose."""
+        stored = parse_position(position)
+        member = stored.tables.get(name) if isinstance(stored, Position) else None
+        if not (member and member.keeps_rows):
+            return False
+        return not follows_truncate or member.missed not in (None, "emptied")
+
     def pause_of(self, name: str) -> Finding | None:
         """Why the source must not read a table, as of the last ``tables``."""
         table = self._publication.tables.get(name)

@@ -231,9 +231,12 @@ class Passes:
 
     def _difference(self, pair: Pair) -> Obstacle | None:
         copy, result, repair = pair.copy, pair.result, f"run {self._command(pair)}"
-        markers = self._markers.by_topic.get(pair.topic, [])
-        keeps_rows = any(each.keeps_rows for each in markers) and not pair.sink.follows_migrations
-        if pair.ignores_extra or (keeps_rows and result.extra):
+        keeps_rows = result.extra and self._source.keeps_rows(
+            stored_position(self._task),
+            pair.table.name,
+            follows_truncate=pair.sink.follows_migrations,
+        )
+        if pair.ignores_extra or keeps_rows:
             repair = f"run {self._command(pair, '--ignore-extra')}"
             if result.extra:
                 repair += (
