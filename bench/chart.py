@@ -28,6 +28,8 @@ _PARTS = {
 _COLOURS = dict(zip(SYSTEMS, ("#8795a5", "#4c78a8", "#d9a21b", "#e8590c"), strict=True))
 _DECADE, _THIN_ROW = 85, 12
 """The length of a factor of ten in latency, and the height of one system's row; in pixels."""
+_HEADLINE_SHAPES = ("service", "keyed", "replicated")
+_PANEL_WIDTH, _PANEL_HEIGHT, _AXIS, _TICKS = 370, 140, 260, 4
 _STYLE = """\
   <style>
     text { font: 500 13px system-ui, sans-serif; fill: #747c85 }
@@ -126,14 +128,7 @@ def workloads(content: dict[str, Any]) -> str:
         content: the workloads suite's JSON.
     """
     title = "End-to-end latency in ms: p50 (solid) / p99 (pale). Shorter is better."
-    lines = [f'  <text class="title" x="0" y="{_GAP}">{title}</text>']
-    x, y = 0, 2 * _GAP + 4
-    for system, label in SYSTEMS.items():
-        lines += [
-            f'  <rect fill="{_COLOURS[system]}" x="{x}" y="{y - 10}" width="10" height="10"/>',
-            f'  <text x="{x + 15}" y="{y}">{label}</text>',
-        ]
-        x += 7 * len(label) + 40
+    lines, y = _legend(title)
     for name, systems in from_rows(content["rows"]).items():
         if name not in SHAPES:
             continue
@@ -151,6 +146,79 @@ def workloads(content: dict[str, Any]) -> str:
         " StreamBus fsyncs; default Kafka does not."
     )
     return _render_svg(title, lines, y + _GAP, note)
+
+
+def headline(content: dict[str, Any]) -> str:
+    """Draw the p99 latency of four shapes; the last is StreamBus's largest loss against Kafka.
+
+    Args:
+        content: the workloads suite's JSON.
+    """
+    shapes = {
+        name: {system: figures for system, figures in systems.items() if "p99" in figures}
+        for name, systems in from_rows(content["rows"]).items()
+        if name in SHAPES and "p99" in systems.get("kafka", {})
+    }
+    _, loss = max(
+        (systems[ours]["p99"] / systems["kafka"]["p99"], name)
+        for name, systems in shapes.items()
+        for ours in systems.keys() & {"listener", "native"}
+    )
+    preferred = dict.fromkeys([*_HEADLINE_SHAPES, *shapes])
+    others = [name for name in preferred if name in shapes and name != loss]
+    title = "End-to-end latency, p99 in ms. Shorter is better."
+    lines, y = _legend(title)
+    for index, name in enumerate([*others[:3], loss]):
+        row, column = divmod(index, 2)
+        lines += [
+            f'  <g transform="translate({column * _PANEL_WIDTH} {y + row * _PANEL_HEIGHT})">',
+            f'  <text class="title" y="30">{name}{" (the largest loss)" * (name == loss)}</text>',
+            *_panel(name, shapes[name]),
+            "  </g>",
+        ]
+    note = "StreamBus fsyncs; default Kafka does not. A bar with an arrow exceeds its axis."
+    return _render_svg(title, lines, y + 2 * _PANEL_HEIGHT + _GAP, note)
+
+
+def _panel(name: str, systems: dict[str, dict[str, float]]) -> list[str]:
+    """Draw one shape on a linear axis, which Kafka with fsync may exceed: it would hide losses."""
+    shape = SHAPES[name]
+    longest = max(each["p99"] for system, each in systems.items() if system != "kafka-fsync")
+    steps = (digits * 10**power for power in range(9) for digits in (1, 2, 5))
+    step = next(each for each in steps if each * _TICKS >= longest)
+    facts = f"records/s: {shape.rate:,}; producers: {shape.producers}; brokers: {shape.brokers}"
+    lines = [_small_text(0, 46, facts)]
+    for tick in range(_TICKS + 1):
+        x = 4 + tick * _AXIS // _TICKS
+        lines += [
+            f'  <path d="M{x} 53v68" stroke="#747c85" opacity="0.3"/>',
+            _small_text(x - 3, 134, f"{tick * step:,}" + " ms" * (tick == _TICKS)),
+        ]
+    for index, system in enumerate(each for each in SYSTEMS if each in systems):
+        figures, y = systems[system], 56 + 16 * index
+        width = round(_AXIS * figures["p99"] / (step * _TICKS))
+        width, tip = (_AXIS, 10) if width > _AXIS else (width, 0)
+        label = format_figure(figures, "p99")
+        if not offered_rate(name).met_by(figures["delivered"]):
+            label += ", lags"
+        lines += [
+            f'  <path fill="{_COLOURS[system]}" d="M4 {y}h{width}l{tip} 6l{-tip} 6H4z"/>',
+            _small_text(width + tip + 9, y + 10, label),
+        ]
+    return lines
+
+
+def _legend(title: str) -> tuple[list[str], int]:
+    """Draw a title and the colour of each system; also return where they end."""
+    lines = [f'  <text class="title" x="0" y="{_GAP}">{title}</text>']
+    x, y = 0, 2 * _GAP + 4
+    for system, label in SYSTEMS.items():
+        lines += [
+            f'  <rect fill="{_COLOURS[system]}" x="{x}" y="{y - 10}" width="10" height="10"/>',
+            f'  <text x="{x + 15}" y="{y}">{label}</text>',
+        ]
+        x += 7 * len(label) + 40
+    return lines, y
 
 
 def _latency_bar(shape: str, system: str, figures: dict[str, float], y: int) -> list[str]:

@@ -16,7 +16,7 @@ import re
 from typing import TYPE_CHECKING, Any
 
 from bench.capacity import render_calibration, render_plan
-from bench.chart import kafka_comparison, throughput, workloads
+from bench.chart import headline, kafka_comparison, throughput, workloads
 from bench.report import BENCH, PLOTS, RESULTS, format_number
 from bench.workloads.results import from_rows
 from bench.workloads.tables import markdown
@@ -31,6 +31,7 @@ PAGES = (
     BENCH.parent / "docs/operations/capacity.md",
 )
 CHARTS = {
+    PLOTS / "headline.svg": ("workloads", headline),
     PLOTS / "workloads.svg": ("workloads", workloads),
     PLOTS / "throughput.svg": ("client", throughput),
     PLOTS / "beside-kafka.svg": ("programs", kafka_comparison),

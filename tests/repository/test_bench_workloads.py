@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from bench.chart import workloads
+from bench.chart import headline, workloads
 from bench.report import BENCH, Report
 from bench.workloads.clients import Schedule
 from bench.workloads.results import as_rows, check_targets, delivery, from_rows, sustainable_rate
@@ -58,6 +58,17 @@ def test_partial_run_is_merged_and_its_losses_are_shown(tmp_path):
     assert figures == {"service": {"kafka-fsync": TURN, "native": slow}}
     assert "4 / **900** ✗" in markdown(figures)
     assert "4 / 900, delivers 1,500/s" in workloads(content)
+
+
+@pytest.mark.parametrize("loss", ["service", "tls"])
+def test_the_readme_chart_has_four_shapes_with_the_largest_loss(loss, tmp_path):
+    rows = []
+    for shape in SHAPES:
+        rows += as_rows(shape, "kafka", [TURN])
+        rows += as_rows(shape, "native", [TURN | {"p99": 900} if shape == loss else TURN])
+    drawn = headline(json.loads(Report("workloads", rows=rows).save(tmp_path).read_bytes()))
+    assert f">{loss} (the largest loss)<" in drawn
+    assert sum(f">{shape}<" in drawn for shape in SHAPES) == 3
 
 
 def test_custom_shape_is_parsed():
