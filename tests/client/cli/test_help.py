@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from streambus_broker.commands.serve import SETTINGS
 from streambus_client._cli import BUILT_IN, find_plugin_commands
 from streambus_client._cli._help import subcommands
 from streambus_client._cli._runner import load_command
@@ -83,3 +84,19 @@ def test_usage_error_is_one_helpful_line(line: str, said: str) -> None:
     assert "--help`" in text
     assert "Value error" not in text
     assert text.count("\n") == 1
+
+
+def test_each_command_is_listed_once_in_a_section():
+    text = streambus("--help").stdout.decode()
+    assert "Commands:\n  First steps:\n    serve " in text
+    assert "Plugins:" not in text, "add the command to SECTIONS"
+    listed = re.findall(r"(?m)^    (\w+) ", text)
+    assert sorted(listed) == sorted([*BUILT_IN, *find_plugin_commands()])
+
+
+def test_each_setting_of_serve_is_listed_once_in_a_section():
+    text = streambus("serve", "--help").stdout.decode()
+    assert text.split("\n\n")[2].startswith("Common options:\n  --data-dir ")
+    assert "Other options:" not in text, "add the setting to serve_sections.py"
+    listed = re.findall(r"(?m)^  --([\w-]+)", text)
+    assert [name for name in SETTINGS if listed.count(name.replace("_", "-")) != 1] == []

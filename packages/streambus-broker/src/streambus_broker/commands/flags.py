@@ -14,7 +14,8 @@ class _HelpFormatter(argparse.HelpFormatter):
 
     def _expand_help(self, action: argparse.Action) -> str:
         text = super()._expand_help(action)
-        return text[:1].upper() + text[1:]
+        is_setting_name = "_" in text.partition(" ")[0]
+        return text if is_setting_name else text[:1].upper() + text[1:]
 
 
 class Flags(argparse.Namespace):
@@ -40,7 +41,7 @@ class Flags(argparse.Namespace):
 
 
 class FlagParser(argparse.ArgumentParser):
-    """An argument parser for commands without positional arguments.
+    """The argument parser of ``streambus serve``, which has no positional arguments.
 
     Args:
         command: The command's name, as typed.
@@ -64,8 +65,20 @@ class FlagParser(argparse.ArgumentParser):
         self.options.add_argument("-h", "--help", action="help", help="Show this help.")
 
     def format_help(self) -> str:
-        """Format the help text."""
-        return super().format_help().replace("usage: ", "Usage: ", 1)
+        """Format the help text, with the options in sections."""
+        from streambus_broker.commands.serve_sections import sections
+
+        formatter = self._get_formatter()
+        formatter.add_usage(self.usage, [], [], prefix="Usage: ")
+        formatter.add_text(self.description)
+        flags: dict[str, list[argparse.Action]] = {}
+        for action in self._actions:
+            flags.setdefault(action.dest, []).append(action)
+        for title, names in sections(list(flags)).items():
+            formatter.start_section(title)
+            formatter.add_arguments(action for name in names for action in flags[name])
+            formatter.end_section()
+        return formatter.format_help()
 
     def error(self, message: str) -> NoReturn:
         """Print the error and a suggested correction in one line; exit with code 2."""

@@ -20,6 +20,7 @@ from streambus_client._cli._registry import (
     BUILT_IN,
     PLAIN,
     PLUGIN_HELP,
+    SECTIONS,
     find_plugin_command,
     find_plugin_commands,
 )
@@ -163,10 +164,12 @@ def _print_help() -> int:
     lines = {name: text for name, (_, text) in BUILT_IN.items()}
     for name, target in find_plugin_commands().items():
         lines[name] = PLUGIN_HELP.get(name, f"From {target.partition('.')[0]}.")
-    order = ["serve", *BUILT_IN, "demo"]
-    names = sorted(lines, key=lambda name: (order.index(name) if name in order else 99, name))
-    width = max(len(name) for name in names)
-    listed = "".join(f"  {name:{width}}  {lines[name]}\n" for name in names)
+    width = max(len(name) for name in lines)
+    plugins = tuple(sorted(set(lines).difference(*SECTIONS.values())))
+    listed = ""
+    for title, names in (SECTIONS | {"Plugins": plugins}).items():
+        if rows := [f"    {name:{width}}  {lines[name]}\n" for name in names if name in lines]:
+            listed += f"  {title}:\n{''.join(rows)}"
     sys.stdout.write(_HELP_HEADER + listed + _HELP_FOOTER)
     return 0
 

@@ -81,6 +81,16 @@ PLUGIN_HELP = {
 }
 """Help texts for subcommands of other distributions, so that help need not import them."""
 
+SECTIONS = {
+    "First steps": ("serve", "topic", "produce", "consume", "demo"),
+    "Applications": ("group", "worker", "connect", "schema", "transaction"),
+    "Operations": ("cluster", "top", "diagnose", "tier", "kubernetes"),
+    "Backup and recovery": ("backup", "restore", "link", "recover"),
+    "Security": ("security", "user", "grant", "role", "quota", "audit"),
+    "Tools": ("migrate", "bench", "storage", "completion"),
+}
+"""The order of ``streambus --help``. Commands of third parties follow under "Plugins"."""
+
 
 def find_plugin_commands() -> dict[str, str]:
     """The subcommands that other distributions add: name to ``module:object``."""
