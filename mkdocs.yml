@@ -5,8 +5,9 @@ use_directory_urls: false
 theme:
   name: readthedocs
   highlightjs: false
+extra_css: [site.css]
 hooks:
-  - tools/site_hooks.py
+  - tools/site_hooks.py  # builds `nav` from docs/README.md
   - tools/reference.py
 plugins:
   - search:

@@ -41,6 +41,14 @@ MODULES = (
 )
 
 
+def on_config(config: Any) -> None:
+    """Put the generated pages into the menu, below their index."""
+    [section] = (each["Reference"] for each in config.nav if "Reference" in each)
+    [entry] = (each for each in section if "Python API" in each)
+    pages = [{name: f"{FOLDER}/{name}.md"} for name in MODULES]
+    entry["Python API"] = [{"Overview": entry["Python API"]}, *pages]
+
+
 def on_files(files: Files, *, config: Any) -> Files:
     """Add the generated pages to the site."""
     for name in MODULES:

@@ -1,4 +1,4 @@
-"""MkDocs hooks for links that point outside ``docs/``, which the site does not contain."""
+"""MkDocs hooks that fit the repository's pages to the site: its menu, and outside links."""
 
 import base64
 import mimetypes
@@ -6,7 +6,25 @@ import re
 from pathlib import Path
 from typing import Any
 
+_ITEM = re.compile(r"^- (?:\*\*(.+?):\*\*)?(.*(?:\n  .*)*)", re.MULTILINE)
 _LINK = re.compile(r"(!?)\[([^\]]*)\]\(([^)#:\s]+)[^):\s]*\)")
+
+
+def menu(index: str) -> list[dict[str, Any]]:
+    """Build MkDocs' ``nav`` from the index's lists. An item with a bold title is a submenu."""
+    sections = []
+    for section in index.split("\n## ")[1:]:
+        entries: list[dict[str, Any]] = []
+        for title, item in _ITEM.findall(section):
+            pages = [{text: path} for _, text, path in _LINK.findall(item)]
+            entries += [{title: pages}] if title else pages
+        sections.append({section.partition("\n")[0]: entries})
+    return [{"Contents": "README.md"}, *sections]
+
+
+def on_config(config: Any) -> None:
+    """Give the site the order of ``docs/README.md``."""
+    config.nav = menu(Path(config.docs_dir, "README.md").read_text(encoding="utf-8"))
 
 
 def on_page_markdown(markdown: str, *, page: Any, config: Any, **_: Any) -> str:

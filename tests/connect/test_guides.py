@@ -66,8 +66,8 @@ def test_plugin_guide_passes_its_crash_test(streambus_broker, tmp_path, monkeypa
     assert streambus_broker.records("inbox")
 
 
-def test_readme_pipeline(pipeline, database, monkeypatch):
-    [text] = blocks("README.md", "toml")
+def test_tour_pipeline(pipeline, database, monkeypatch):
+    [text] = blocks("docs/tour.md", "toml")
     assert len(text.splitlines()) <= 10
     (pipeline.folder / "connect.toml").write_text(text + "flush_ms = 100\n")
     monkeypatch.setenv("SHOP_URL", database.url)

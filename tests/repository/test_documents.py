@@ -13,6 +13,7 @@ from tools import (
     kafka_document,
     languages_document,
     settings_document,
+    site_hooks,
     versions_document,
 )
 
@@ -128,6 +129,31 @@ def test_the_readme_opens_with_one_line_for_the_demo_and_one_for_the_tests():
     assert demo.endswith("streambus demo")
     assert tests.endswith("hatch run test")
     assert "hatch run test\n" in (ROOT / ".ci/run").read_text(encoding="utf-8")
+
+
+def test_every_page_is_in_the_menu_once():
+    docs = ROOT / "docs"
+    menu = site_hooks.menu((docs / "README.md").read_text(encoding="utf-8"))
+    sections = [title for section in menu[1:] for title in section]
+    assert sections == ["First steps", "Concepts", "Guides", "Reference", "Internals"]
+    listed = [docs / path for path in re.findall(r"[\w/-]+\.md", str(menu))]
+    assert sorted(listed) == sorted(docs.rglob("*.md")), "list each page in docs/README.md"
+
+
+def test_no_page_has_a_diagram_that_the_site_would_show_as_source():
+    pages = (ROOT / "docs").rglob("*.md")
+    assert [page for page in pages if "```mermaid" in page.read_text(encoding="utf-8")] == []
+
+
+def test_each_guarantee_names_a_test_that_exists():
+    page = ROOT / "docs/clients/guarantees.md"
+    guarantees = page.read_text(encoding="utf-8").split("\n\n**")[1:]
+    assert guarantees
+    for guarantee in guarantees:
+        tests = re.findall(r"\[`(test_\w+)`\]\((.+?)\)", guarantee)
+        assert tests, guarantee
+        for name, path in tests:
+            assert f"def {name}(" in (page.parent / path).read_text(encoding="utf-8")
 
 
 def test_the_error_reference_is_current():

@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING
 import pytest
 
 from streambus_broker import EmbeddedBroker
-from streambus_client import Admin
 from tests.repository.conftest import ROOT
 
 if TYPE_CHECKING:
@@ -62,9 +61,6 @@ def test_guide_runs(path: Path, tmp_path: Path) -> None:
 @pytest.mark.parametrize("path", WITH_BROKER, ids=lambda path: path.stem)
 def test_guide_runs_against_a_broker(path: Path, tmp_path: Path) -> None:
     with EmbeddedBroker() as broker:
-        if path.name == "README.md":  # which has created it on the command line before
-            with Admin(broker.address) as admin:
-                admin.create_topic("orders", partitions=3)
         run(program(path).replace(ADDRESS, broker.address), tmp_path)
 
 
