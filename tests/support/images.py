@@ -176,8 +176,9 @@ class Container:
 
     def init(self):
         """The container's PID 1, as the host sees it."""
-        assert self.is_running(), self.log()
-        return psutil.Process(self._process.pid).children()[0]
+        children = self.is_running() and psutil.Process(self._process.pid).children()
+        assert children, f"the container has ended:\n{self.log()}"
+        return children[0]
 
     def is_running(self):
         return self._process.poll() is None
