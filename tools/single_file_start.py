@@ -1,7 +1,7 @@
 """Starts StreamBus from a single file: this is the ``__main__`` of ``streambus.pyz``.
 
 Python cannot load compiled modules from an archive. So the first start unpacks everything into a
-cache, once for each build. Later starts reuse the cache, and are as fast as an installation.
+cache, once for each build. Later starts reuse the cache, unless files are missing from it.
 """
 
 from __future__ import annotations
@@ -13,6 +13,8 @@ BUILT_FOR = "(built for)"
 DIGEST = "(digest)"
 """Both are filled in by `single_file`."""
 VARIABLE = "STREAMBUS_CACHE"
+INVENTORY = ".inventory"
+"""A file in the cache that lists each folder with its modification time."""
 
 
 def this_machine() -> str:
@@ -40,31 +42,53 @@ def check(folder: str) -> None:
         sys.exit(f"streambus: others may write to {folder}; {remedy}")
 
 
+def is_complete(site: str) -> bool:
+    """Whether no file was deleted since `unpack`, for example by a cleaner of old files.
+
+    A deletion changes the folder's modification time, and there are far fewer folders than files.
+    """
+    try:
+        with open(f"{site}/{INVENTORY}", encoding="utf-8") as file:
+            *lines, end = file.read().split("\n")
+        pairs = (line.split(" ", 1) for line in lines)
+        return end == "end" and all(
+            os.stat(f"{site}/{name}").st_mtime_ns == int(time_ns) for time_ns, name in pairs
+        )
+    except (OSError, ValueError):
+        return False
+
+
 def unpack(archive: str, site: str) -> None:
-    """Unpack the modules atomically, even if another process does so concurrently.
+    """Write the missing files. The others stay in place, because running programs use them.
 
     Raises:
         OSError: The disk is full, or the directory is not writable.
     """
+    import contextlib
+    import fcntl
     import io
-    import shutil
-    import tempfile
     import zipfile
 
-    folder = os.path.dirname(site)
-    os.makedirs(folder, mode=0o700, exist_ok=True)
-    check(folder)
-    begun = tempfile.mkdtemp(prefix=".new-", dir=folder)
-    try:
-        with zipfile.ZipFile(archive) as outer:
-            modules = io.BytesIO(outer.read("site.zip"))
-        with zipfile.ZipFile(modules) as inner:
-            inner.extractall(begun)
-        os.rename(begun, site)
-    except OSError:
-        shutil.rmtree(begun, ignore_errors=True)
-        if not os.path.isdir(site):  # else another process was faster
-            raise
+    for folder in (os.path.dirname(site), site):
+        os.makedirs(folder, mode=0o700, exist_ok=True)
+        check(folder)
+    with zipfile.ZipFile(archive) as outer:
+        modules = zipfile.ZipFile(io.BytesIO(outer.read("site.zip")))
+
+    def is_missing(entry: zipfile.ZipInfo) -> bool:
+        with contextlib.suppress(FileNotFoundError):
+            return os.path.getsize(f"{site}/{entry.filename}") != entry.file_size
+        return True
+
+    if not os.access(site, os.W_OK) and not any(map(is_missing, modules.infolist())):
+        return  # a read-only copy, as in an image
+    with open(f"{site}/{INVENTORY}", "a", encoding="utf-8") as inventory:
+        fcntl.flock(inventory, fcntl.LOCK_EX)
+        inventory.truncate(0)
+        modules.extractall(site, filter(is_missing, modules.infolist()))
+        for name in {os.path.dirname(each) for each in modules.namelist()}:
+            inventory.write(f"{os.stat(f'{site}/{name}').st_mtime_ns} {name}\n")
+        inventory.write("end")
 
 
 def main() -> None:
@@ -73,8 +97,11 @@ def main() -> None:
         here = f"this is {this_machine()}"
         sys.exit(f"streambus: this file was built for {BUILT_FOR}, {here}; build one here")
     site = os.path.join(cache_folder(), DIGEST)
-    if not os.path.isdir(site):
-        unpack(sys.path[0], site)
+    if not is_complete(site):
+        try:
+            unpack(sys.path[0], site)
+        except OSError as error:
+            sys.exit(f"streambus: cannot unpack into {site}: {error}; see {VARIABLE}")
     check(site)
     sys.path[0] = os.environ["PYTHONPATH"] = site  # the demo starts Python subprocesses
     from streambus_client._cli import main as run

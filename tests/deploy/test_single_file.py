@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shutil
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
@@ -48,6 +49,11 @@ def test_a_broker_serves_out_of_one_file(packed: Path, tmp_path: Path) -> None:
     of_clone = subprocess.check_output([sys.executable, "-m", "streambus_client", "--version"])
     assert [each.stdout for each in done] == [of_clone.decode()] * 3, done[0].stderr
     assert len(list(cache.iterdir())) == 1
+    (site,) = cache.iterdir()
+    assert single_file_start.is_complete(str(site))
+    (site / "streambus_broker/broker.py").unlink()  # as a cleaner of old files would
+    assert not single_file_start.is_complete(str(site))
+    shutil.rmtree(site / "msgpack")
     command = [sys.executable, "-S", str(packed), "serve", "--data-dir", str(tmp_path / "data")]
     with subprocess.Popen(
         [*command, "--listen", "127.0.0.1:0", "--http", "off"],
