@@ -10,7 +10,6 @@ from streambus_broker.config.scoped import SETTING_LEVELS
 from streambus_broker.controller import commands, snapshot
 from streambus_broker.coordinators.entries import ENTRY_VERSION
 from streambus_broker.quorum import identity
-from streambus_protocol import APIS
 from streambus_raft._model import codec
 from streambus_storage._manifest.format import MANIFEST_VERSION
 from streambus_storage._sstable.format import TABLE_VERSION
@@ -94,13 +93,8 @@ def render() -> str:
     lines += [f"| {name} | {version} |" for name, version in FORMATS]
     lines += [
         "\n## Requests\n",
-        "A connection uses the newest version that both sides support.\n",
-        "| API | number | versions |",
-        "|---|---|---|",
-    ]
-    lines += [
-        f"| {api.key.name.lower()} | {api.key.value} | {api.version_min} to {api.version_max} |"
-        for api in APIS.values()
+        "A connection uses the newest version that both sides support.",
+        "[Messages](../formats/messages.md) lists each request's number and versions.",
     ]
     return "\n".join(lines) + "\n"
 
