@@ -1,14 +1,17 @@
 """``send(timeout=)`` ends every kind of wait. Without it, each of these calls takes ten minutes."""
 
+import asyncio
+
 import pytest
 
-from streambus_client import Admin, Consumer, Json, Topic
+from streambus_broker.testing import SimulatedCluster
+from streambus_client import Admin, AsyncAdmin, AsyncProducer, Consumer, Json, Topic
 from streambus_client.errors import ClientError, InvalidArgumentError
 from tests.client.both import maybe_await, run_on
 from tests.support.line import Line
 
 PATIENT = {"delivery_timeout_ms": 600_000, "request_timeout_ms": 600_000}
-pytestmark = pytest.mark.parametrize("shell", ["blocking", "asyncio", "trio"])
+each_shell = pytest.mark.parametrize("shell", ["blocking", "asyncio", "trio"])
 
 
 @pytest.fixture(scope="module")
@@ -28,6 +31,7 @@ def site(proxied, request):
 
 
 @pytest.mark.parametrize("wait", ["connection", "schema", "delay", "response", "batch", "buffer"])
+@each_shell
 def test_wait_ends_and_the_next_record_is_last(site, shell, wait):
     line, address, topic = site
 
@@ -56,6 +60,7 @@ def test_wait_ends_and_the_next_record_is_last(site, shell, wait):
     run_on(shell, scenario)
 
 
+@each_shell
 def test_full_socket_ends_a_send_without_acks(site, shell):
     line, address, topic = site
 
@@ -75,6 +80,7 @@ def test_full_socket_ends_a_send_without_acks(site, shell):
 
 
 @pytest.mark.parametrize("timeout", [0, -1, "1", float("nan")])
+@each_shell
 def test_invalid_timeout_is_refused(proxied, shell, timeout):
     async def scenario(clients):
         async with clients.producer(proxied[1]) as producer:
@@ -82,3 +88,44 @@ def test_invalid_timeout_is_refused(proxied, shell, timeout):
                 await maybe_await(producer.send("t", b"", timeout=timeout))
 
     run_on(shell, scenario)
+
+
+@pytest.mark.parametrize(("timeout", "options"), [(0.25, {}), (5, {"retries_max": 0})])
+def test_next_send_finds_the_successor_of_a_hung_leader(timeout, options):
+    cluster = SimulatedCluster(1)
+
+    async def program():
+        async with AsyncAdmin(cluster.address, random=cluster.random) as admin:
+            await admin.create_topic("jobs", partitions=1, replication_factor=3)
+            leader = (await admin.describe_topic("jobs")).partitions[0].leader
+        async with AsyncProducer(cluster.address, random=cluster.random, **options) as producer:
+            await producer.send("jobs", b"first")
+            cluster.pause(leader)
+            with pytest.raises(ClientError):
+                await producer.send("jobs", b"late", timeout=timeout)
+            await asyncio.sleep(10)
+            assert (await producer.send("jobs", b"last", timeout=timeout)).offset >= 1
+        cluster.resume(leader)
+
+    cluster.run(program)
+
+
+def test_next_send_avoids_a_hung_broker_for_metadata():
+    cluster = SimulatedCluster(1)
+
+    async def program():
+        async with AsyncAdmin(cluster.address, random=cluster.random) as admin:
+            await admin.create_topic("jobs", partitions=1, replication_factor=3)
+        async with AsyncProducer(cluster.address, random=cluster.random) as producer:
+            await producer.send("jobs", b"first")
+            view = producer._session.cluster
+            hung = next(n for n, each in view.brokers.items() if each == view.candidates()[0])
+            cluster.pause(hung)
+            await asyncio.sleep(10)
+            view.mark_stale("jobs")
+            with pytest.raises(ClientError):
+                await producer.send("jobs", b"late", timeout=0.5)
+            assert (await producer.send("jobs", b"last", timeout=0.5)).offset >= 1
+        cluster.resume(hung)
+
+    cluster.run(program)

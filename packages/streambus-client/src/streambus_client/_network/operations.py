@@ -356,6 +356,9 @@ def request_any(
                 total_s = math.inf if attempt_s_min else max(left_s, timeout_s)
                 try:
                     response = yield Call(address, request, timeout_s, total_s=total_s)
+                except GeneratorExit:  # the call was cancelled; the next one asks another broker
+                    session.cluster.note_response(address, came=False)
+                    raise
                 except ClientError as error:
                     if not error.retriable:
                         raise
@@ -644,6 +647,10 @@ def request_leader(
                 if not code:
                     return response
                 failure = error_for(code, str(where), detail or "")
+            except GeneratorExit:  # calls with a short timeout must also find a new leader
+                session.cluster.note_response(address, came=False)
+                session.cluster.mark_stale(where.topic)
+                raise
             except ClientError as error:
                 if isinstance(error, NO_RESPONSE):
                     session.cluster.note_response(address, came=False)
