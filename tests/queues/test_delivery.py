@@ -4,10 +4,21 @@ import asyncio
 
 import pytest
 
+from streambus_broker.http.history import History
 from streambus_broker.network.peers import PeerError
 from streambus_client import AsyncProducer, TopicPartition
 from streambus_protocol import CreateQueueRequest, ErrorCode
 from tests.queues.raw import DAY_MS, REJECT, RELEASE, RETURN, offsets, simulated
+
+
+@simulated()
+async def test_deliveries_count_as_bytes_out(world):
+    member = await world.create()
+    waiting = asyncio.create_task(member.fetch(3, wait_ms=5000))
+    await world.send(10)
+    assert len(await waiting + await member.fetch(7)) == 10
+    broker = world.cluster.machines[world.leader()].broker
+    assert History(broker, broker.jobs)._totals().out_bytes == member.fetched_bytes > 0
 
 
 @simulated()

@@ -122,8 +122,9 @@ class History:
         stats = self._broker.api_stats
         timed = [stats[name].buckets for name in _TIMED if name in stats]
         buckets = tuple(map(sum, zip(*timed, strict=True)))
-        at_s = self._broker.node.loop.time()
-        return _Totals(at_s, produce.record_bytes, fetch.record_bytes, buckets)
+        node = self._broker.node
+        out_bytes = fetch.record_bytes + node.queue_record_bytes
+        return _Totals(node.loop.time(), produce.record_bytes, out_bytes, buckets)
 
 
 def percentile_ms(counts: Sequence[int], share: float) -> float:

@@ -137,6 +137,7 @@ class Node:
         producer_limits: How many producers the partitions may remember.
         refused_batches: The batches whose late copies must be refused too.
         waits: Fetches that wait for records.
+        queue_record_bytes: Bytes of batches sent to the members of queues.
         consumer_sessions: The fetch sessions of consumers.
         schema_check: Checks the schema ids of produced records.
         durability: Notifies callers when their writes to the data tree are synced to disk.
@@ -220,6 +221,7 @@ class Node:
             config.producers_per_partition_max, config.producers_max
         )
         self.waits = FetchPurgatory()
+        self.queue_record_bytes = 0
         self._on_dropped = on_dropped
         self.consumer_sessions = SessionCache(
             config.fetch_session_partitions_max, self.waits.sessions

@@ -366,7 +366,8 @@ def _records(broker: BrokerView) -> Iterator[Metric]:
     yield _counter("produce_stalls", "Requests that waited for storage.", produce.stalled)
     rejected = {ErrorCode(code).name.lower(): count for code, count in produce.rejected.items()}
     yield _labelled("rejected_batches", "Batches refused.", "error", rejected)
-    yield _counter("fetched_bytes", "Bytes of batches sent to consumers.", fetch.record_bytes)
+    fetched_bytes = fetch.record_bytes + node.queue_record_bytes
+    yield _counter("fetched_bytes", "Bytes of batches sent to consumers.", fetched_bytes)
     yield _counter("fetch_waits", "Fetches that had to wait.", fetch.delayed_count)
     yield _gauge("fetches_waiting", "Fetches currently waiting.", node.waits.count)
     cache = node.consumer_sessions
