@@ -10,7 +10,7 @@ from contextlib import asynccontextmanager, contextmanager
 from contextvars import ContextVar
 from pathlib import Path
 
-from streambus_client import GiveUp, Postpone
+from streambus_client import GiveUp, Postpone, Producer
 
 tenant, pool = ContextVar("tenant", default=None), ContextVar("pool")
 broken = asyncio.Event()
@@ -23,7 +23,8 @@ def note(*event):
 
 class Tracker(logging.Handler):
     def emit(self, record):
-        note("log", type(record.exc_info[1]).__name__, tenant.get())
+        subject = type(record.exc_info[1]).__name__ if record.exc_info else record.getMessage()
+        note("log", subject, tenant.get())
 
 
 logging.config.dictConfig(
@@ -138,3 +139,13 @@ async def mark_failed(record, error):
 
 def broken_hook(record, error):
     raise KeyError
+
+
+def open_producer():
+    with Producer(os.environ["STREAMBUS_BROKERS"], linger_ms=60_000) as producer:
+        pool.set(producer)
+        yield
+
+
+def submit_without_key(record):
+    pool.get().submit("keyed", b"")

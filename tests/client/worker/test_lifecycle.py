@@ -9,6 +9,7 @@ import pytest
 from opentelemetry.sdk.trace import TracerProvider
 
 from streambus_client import Admin, Producer, Record
+from streambus_client._producer.outcome import LOST_OUTPUT
 from streambus_client._worker.limits import Limits, Reason
 from streambus_client._worker.messages import Setup, StartError
 from streambus_client._worker.pool import Pool
@@ -97,6 +98,22 @@ def test_failing_child_is_replaced_once_its_database_is_back():
     outage = stop_database, "fail", "plain", "plain", "plain", start_database
     errors = run(*harmless, *outage, "plain", lifespans="connect")
     assert errors[-5:] == ["OSError", "Postpone", "Postpone", "Postpone", None]
+
+
+def test_successes_of_another_topic_do_not_keep_a_failing_child():
+    async def replaced(pool):
+        await until(lambda: pool.counts.replacements[Reason.CHILD_FAILURES_MAX])
+
+    other = Record("other", 0, 0, 0, None, b"plain", ())
+    assert run(*[other, "fail"] * 3, replaced) == [None, "OSError"] * 3
+
+
+def test_lost_output_is_logged_although_dict_config_disables_loggers(streambus_broker, monkeypatch):
+    monkeypatch.setenv("STREAMBUS_BROKERS", streambus_broker.address)
+    with Admin(streambus_broker.address) as admin:
+        admin.create_topic("keyed", config={"cleanup_policy": "compact"})
+    assert run("plain", handler="submit_without_key", lifespans="open_producer") == [None]
+    assert any(LOST_OUTPUT in each[1] for each in calls())
 
 
 def test_django_reconnects_after_one_failed_job():

@@ -56,6 +56,8 @@ class Lifecycle:
                 manager = self._event_loop().holding(manager)
             self._lifespans.enter_context(manager)
         logging.basicConfig(level=logging.INFO, format=LOG_FORMAT)  # unless the application did
+        # By default `dictConfig` disables this logger, which reports a job's lost output.
+        logging.getLogger("streambus_client").disabled = False
         self._is_traced = "opentelemetry.trace" in sys.modules
         self._owns_timer = not any(signal.getitimer(signal.ITIMER_REAL))  # else a profiler has it
 

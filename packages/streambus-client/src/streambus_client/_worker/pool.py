@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from dataclasses import dataclass
+from collections import Counter
+from dataclasses import dataclass, field
 from time import monotonic
 from typing import TYPE_CHECKING
 
@@ -42,7 +43,8 @@ class Child:
         idle_bytes: Its resident memory before the current job, if a limit needs that.
         started_at: When it had loaded the application.
         kept_until: Before this time, failed jobs do not end it.
-        failure_count: The jobs that have failed in it since the last success.
+        failure_counts: For each topic, the jobs that have failed since its last success. Another
+            topic's jobs may succeed because they do not need the broken connection.
         job_count: The jobs that it has finished.
         busy_since: When its job began, by the pool's clock; None while it is idle.
         ending: Why the parent ends it. It then gets no further job.
@@ -52,7 +54,7 @@ class Child:
     idle_bytes: int
     started_at: float
     kept_until: float
-    failure_count: int = 0
+    failure_counts: Counter[str] = field(default_factory=Counter)
     job_count: int = 0
     busy_since: float | None = None
     ending: Ending | None = None
@@ -144,7 +146,7 @@ class Pool:
         child, response = await self._send((attempt, job), is_retry=attempt > 1)
         child.job_count += 1
         if response is None:
-            child.failure_count = 0
+            child.failure_counts.pop(_topic_of(job), None)
             self._release(child)
             return
         if isinstance(response, Exit):
@@ -153,7 +155,7 @@ class Pool:
             await self._report(Report(attempt, job, self._is_final(job, death), str(death)))
             raise death
         error = response.to_error()
-        child.failure_count += _may_be_caused_by_child(error)
+        child.failure_counts[_topic_of(job)] += _may_be_caused_by_child(error)
         if self._setup.final_failure_hooks and self._is_final(job, error):
             await self._report(Report(attempt, job, True, None), child)
         else:
@@ -201,15 +203,15 @@ class Pool:
         finally:
             child.busy_since = None
             if outcome and not isinstance(message, Report):
-                record = job[0] if isinstance(job := message[1], list) else job
-                self.counts.on_call(record.topic, outcome, self.clock.read() - began_at)
+                self.counts.on_call(_topic_of(message[1]), outcome, self.clock.read() - began_at)
         return response
 
     def _release(self, child: Child) -> None:
         """Offer a child for the next job, or end it at a limit."""
         if child.ending is None and not child.process.ended.done():
             child.idle_bytes = self._measure(child.process)
-            failure_count = child.failure_count if monotonic() >= child.kept_until else 0
+            counts, is_kept = child.failure_counts, monotonic() < child.kept_until
+            failure_count = max(counts.values()) if counts and not is_kept else 0
             child.ending = self._limits.after_job(child.job_count, child.idle_bytes, failure_count)
             if child.ending is None:
                 self._set_idle(child)
@@ -304,6 +306,10 @@ class Pool:
             is_fault = reason in (Reason.CRASH, Reason.CHILD_FAILURES_MAX)
             level = logging.WARNING if is_fault else logging.INFO
             _log.log(level, "process %d %s", process.pid, text)
+
+
+def _topic_of(job: Job) -> str:
+    return (job[0] if isinstance(job, list) else job).topic
 
 
 def _may_be_caused_by_child(error: Exception) -> bool:
