@@ -85,6 +85,22 @@ def decorated(tenant, name):
     return [tenant, name]
 
 
+@task
+@with_tenant
+async def decorated_async(tenant):
+    return tenant
+
+
+@task
+def generator():
+    yield
+
+
+@task
+def command():
+    return sys.argv[1]
+
+
 def plain():
     pass
 

@@ -122,6 +122,20 @@ def test_a_task_gets_its_arguments_and_sends_the_signals(project):
     assert project.run("decorated.enqueue('ann')") == ["tenant", "ann"]
 
 
+def test_a_task_succeeds_only_after_its_body_has_run(project):
+    assert project.run("decorated_async.enqueue()") == "tenant"
+    result_id = project.evaluate("generator.enqueue()")
+    assert "is a generator" in project.dead_letter(result_id.encode()).error
+
+
+def test_settings_and_tasks_can_read_the_name_of_the_command(project):
+    assert project.run("command.enqueue()") == "streambus_worker"
+
+
+def test_the_worker_logs_each_event_once_under_the_projects_logging(project):
+    assert project.log().count("; processes: 1") == 1
+
+
 def test_a_queue_name_selects_the_topic(project):
     assert project.run("describe.using(queue_name='mail').enqueue()") == ["mail", None]
     assert len(project.broker.records("django.mail")) == 1
@@ -198,6 +212,7 @@ REFUSALS = {
     "echo.using(run_after=now() + timedelta(30)).enqueue()": "topic alter django.default",
     "echo.using(backend='outbox', run_after=now())": "does not support run_after",
     "echo.using(backend='outbox').enqueue()": "OUTBOX must name an installed model",
+    "echo.using(backend='outbox', queue_name='a b').enqueue()": "is no valid topic name",
     "TaskBackend('a', {'OPTIONS': {'BROKER': ''}})": "TASKS['a']: BROKER is unknown",
     "TaskBackend('a', {'OPTIONS': {'BROKERS': 'a:b'}})": "BROKERS is invalid",
     "TaskBackend('a', {'OPTIONS': {'RETRY': 3}})": "RETRY is 3; use a Retry",

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import sys
 import uuid
 from contextlib import suppress
@@ -16,7 +17,7 @@ from streambus_client import Producer, Retry, Security, errors
 from streambus_client._addresses import parse_addresses
 from streambus_client._cli._registry import BROKERS_VARIABLE
 from streambus_client._tracing import load_propagator
-from streambus_client.django._api import BaseTaskBackend, signals
+from streambus_client.django._api import BaseTaskBackend, InvalidTask, signals
 from streambus_client.django._message import Message, new_result
 
 _OPTIONS: dict[str, tuple[type, ...]] = {
@@ -125,6 +126,9 @@ class TaskBackend(BaseTaskBackend):  # type: ignore[misc]  # Django has no annot
         return _producers[key]
 
     def _insert(self, message: Message) -> None:
+        # No broker checks this name in time, and an invalid row stops the outbox for all tasks.
+        if not re.fullmatch(r"[a-zA-Z0-9._-]{1,249}", topic := self._topic(message.queue_name)):
+            raise InvalidTask(f"{topic!r} is no valid topic name; use only a-z A-Z 0-9 . _ -")
         try:
             model = apps.get_model(self._outbox)
         except (LookupError, ValueError):

@@ -15,6 +15,7 @@ from django.db import close_old_connections, reset_queries
 from django.utils import timezone
 
 from streambus_client import GiveUp, Record, consumer_span, current_attempt
+from streambus_client._arguments import check_result
 from streambus_client.django._api import base, signals
 from streambus_client.django._backend import is_traced
 from streambus_client.django._message import Message, positional_arguments
@@ -52,17 +53,25 @@ def run_task(record: Record) -> Awaitable[None] | None:
     with _outbox_span(record, message):
         _start(result)
         value = result.task.call(*positional_arguments(result), **result.kwargs)
+        if inspect.isawaitable(value):  # a plain decorator has wrapped an async function
+            return _run_async(result, _outbox_span(record, message), value)
+        check_result("task", value)
         _finish(result, base.TaskResultStatus.SUCCESSFUL, value)
     return None
 
 
-async def _run_async(result: Any, span: AbstractContextManager[None]) -> None:
+async def _run_async(
+    result: Any, span: AbstractContextManager[None], call: Awaitable[object] | None = None
+) -> None:
     """The async ORM runs in another thread, which has its own connections."""
     await sync_to_async(close_old_connections)()
     try:
         with span:
-            await sync_to_async(_start)(result)
-            value = await result.task.acall(*positional_arguments(result), **result.kwargs)
+            if call is None:
+                await sync_to_async(_start)(result)
+                call = result.task.acall(*positional_arguments(result), **result.kwargs)
+            value = await call
+            check_result("task", value)
             await sync_to_async(_finish)(result, base.TaskResultStatus.SUCCESSFUL, value)
     finally:
         await sync_to_async(_clean_up)()

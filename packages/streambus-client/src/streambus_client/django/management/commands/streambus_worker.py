@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import os
 import sys
 import time
@@ -65,6 +66,8 @@ class Command(BaseCommand):  # type: ignore[misc]  # Django has no annotations
         connections.close_all()  # system checks may have opened some
         for backend, name in queues:
             self._create_queue(backend, name)
+        log = logging.getLogger("streambus_client")
+        log.disabled = log.propagate = False  # LOGGING must not hide or repeat the parent's log
         if code := _cli.run(["worker", *arguments]):
             sys.exit(code)
 
