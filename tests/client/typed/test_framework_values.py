@@ -2,6 +2,7 @@
 
 import dataclasses
 import datetime as dt
+import enum
 from typing import Literal
 
 import numpy as np
@@ -10,7 +11,7 @@ import pydantic
 import pytest
 from pydantic import AliasChoices, BaseModel, Field
 
-from streambus_client import Avro, Json, Topic
+from streambus_client import Admin, Avro, Json, Producer, Topic
 from streambus_client._typed.encoder import Encoder
 from streambus_client.errors import EncodeError, InvalidArgumentError
 from tests.client.typed.test_round_trip import each_codec, each_library, holder, round_trip
@@ -90,3 +91,25 @@ def test_remedy_for_a_union_of_dataclasses(kind):
         jobs(dataclasses.dataclass)
     codec, job = jobs(pydantic.dataclasses.dataclass)
     assert codec.decode(codec.encode(job)) == job
+
+
+@pytest.mark.parametrize("name", [Safe("jobs"), enum.Enum("Name", {"JOBS": "jobs"}, type=str).JOBS])
+def test_subclass_names_a_topic_or_header(streambus_broker, name):
+    with Admin(streambus_broker.address) as admin, Producer(streambus_broker.address) as producer:
+        admin.create_topic(name, partitions=1)
+        producer.send(name, b"a", headers={name: name})
+        producer.send(Topic(name, value=str), "a")
+        producer.submit(name, b"a")
+        producer.submit_many(name, [b"a"])
+        with producer.transaction() as transaction:
+            transaction.send(name, b"a")
+            transaction.send_many(name, [b"a"])
+    records = streambus_broker.records(name, count=6)
+    assert [(each.topic, each.value) for each in records] == [("jobs", b"a")] * 6
+    assert records[0].headers == (("jobs", b"jobs"),)
+
+
+def test_class_that_was_defined_again_is_explained():
+    old, new = (dataclasses.make_dataclass("Job", [("number", int)]) for _ in range(2))
+    with pytest.raises(EncodeError, match="another class of that name"):
+        Encoder(Topic("t", value=Json(old))).value.encode(new(1))

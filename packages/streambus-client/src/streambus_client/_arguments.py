@@ -112,8 +112,13 @@ def check_topic(topic: Any) -> None:
 
 
 def topic_name(topic: TopicLike) -> str:
-    """Return the name of a ``Topic``; return any other value unchanged, to be validated later."""
-    return topic.name if isinstance(topic, ReadableTopic) else topic
+    """Return a topic's name as a plain string; an invalid value is left for later validation."""
+    return topic.name if isinstance(topic, ReadableTopic) else _plain_str(topic)
+
+
+def _plain_str(value: str) -> str:
+    """Convert a subclass of str, such as an enum's member, for which ``str`` gives other text."""
+    return str.__str__(value) if isinstance(value, str) else value
 
 
 def topic_names(topics: Any) -> Any:
@@ -278,7 +283,7 @@ def validate_headers(headers: HeadersLike) -> FlatHeaders:
         except InvalidRecordError:  # strings are the second choice, so that bytes pay nothing
             if any(isinstance(pair, str) for pair in pairs):  # "id" would unpack as a pair
                 raise
-            return flatten_headers([(name, encode_str("headers", each)) for name, each in pairs])
+            return flatten_headers([(_plain_str(n), encode_str("headers", e)) for n, e in pairs])
     except InvalidRecordError as error:
         raise InvalidArgumentError("headers", f"cannot be used: {error}") from error
     except (TypeError, ValueError) as error:

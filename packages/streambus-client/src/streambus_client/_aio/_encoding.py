@@ -38,7 +38,7 @@ class AsyncEncodingClient(AsyncOrderingClient):
     ) -> tuple[str, Any, Any, HeadersLike | None]:
         """Return a record's topic name, value, key and headers as they are sent."""
         if not isinstance(topic, ReadableTopic):
-            return topic, value, encode_str("key", key), headers
+            return topic_name(topic), value, encode_str("key", key), headers
         encoder = await self._encoder(topic)
         data = encoder.value.encode(value)
         if encoder.tracks_unset:

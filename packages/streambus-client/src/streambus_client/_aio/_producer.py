@@ -366,6 +366,7 @@ class AsyncProducer(AsyncProducerShell):
         headers = None
         if isinstance(topic, ReadableTopic):
             topic, values, keys, headers = await self._encode_many(topic, values, keys)
+        topic = topic_name(topic)
         return await self._submit_many(topic, values, keys, partition, headers, timestamp_ms)
 
     def transaction(

@@ -19,7 +19,7 @@ from streambus_client._aio._primitives import (
 )
 from streambus_client._aio._producer_shell import AsyncProducerShell
 from streambus_client._aio._signal import Signal
-from streambus_client._arguments import validate_partition
+from streambus_client._arguments import topic_name, validate_partition
 from streambus_client._callbacks import run_callbacks
 from streambus_client._group.dead_letters import (
     REASSIGNMENT_ERRORS,
@@ -391,6 +391,7 @@ class AsyncTransaction:
             headers = None
             if isinstance(topic, ReadableTopic):
                 topic, values, keys, headers = await self._client._encode_many(topic, values, keys)
+            topic = topic_name(topic)
             if self._earlier is not None:
                 values, keys = validate_columns(topic, values, keys)
                 await self._client.follow(self._earlier, topic, keys or (), partition)

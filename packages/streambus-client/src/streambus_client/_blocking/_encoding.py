@@ -41,7 +41,7 @@ class EncodingClient(OrderingClient):
     ) -> tuple[str, Any, Any, HeadersLike | None]:
         """Return a record's topic name, value, key and headers as they are sent."""
         if not isinstance(topic, ReadableTopic):
-            return topic, value, encode_str("key", key), headers
+            return topic_name(topic), value, encode_str("key", key), headers
         encoder = self._encoder(topic)
         data = encoder.value.encode(value)
         if encoder.tracks_unset:

@@ -367,6 +367,7 @@ class Producer(ProducerShell):
         headers = None
         if isinstance(topic, ReadableTopic):
             topic, values, keys, headers = self._encode_many(topic, values, keys)
+        topic = topic_name(topic)
         return self._submit_many(topic, values, keys, partition, headers, timestamp_ms)
 
     def transaction(

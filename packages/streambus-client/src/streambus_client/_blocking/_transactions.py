@@ -10,7 +10,7 @@ import logging
 from functools import partial
 from typing import TYPE_CHECKING, Any, Self, overload
 
-from streambus_client._arguments import validate_partition
+from streambus_client._arguments import topic_name, validate_partition
 from streambus_client._blocking._futures import wait_for_all
 from streambus_client._blocking._member import MemberClient
 from streambus_client._blocking._primitives import (
@@ -355,6 +355,7 @@ class Transaction:
             headers = None
             if isinstance(topic, ReadableTopic):
                 topic, values, keys, headers = self._client._encode_many(topic, values, keys)
+            topic = topic_name(topic)
             if self._earlier is not None:
                 values, keys = validate_columns(topic, values, keys)
                 self._client.follow(self._earlier, topic, keys or (), partition)

@@ -112,7 +112,9 @@ class StrCodec(Codec[str]):
 def check_instance(value: object, expected: type) -> None:
     """Raise TypeError unless the value has the expected type."""
     if not isinstance(value, expected):
-        raise TypeError(f"expected {expected.__name__}, got {type(value).__name__}")
+        if (found := type(value).__name__) == expected.__name__:
+            found = "another class of that name; if it was redefined, create the Topic again"
+        raise TypeError(f"expected {expected.__name__}, got {found}")
 
 
 _REQUIREMENTS = {

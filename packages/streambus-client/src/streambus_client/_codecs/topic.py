@@ -5,7 +5,7 @@ from __future__ import annotations
 from types import NoneType, UnionType
 from typing import Any, Union, get_args, get_origin
 
-from streambus_client._arguments import check_topic
+from streambus_client._arguments import check_topic, topic_name
 from streambus_client._codecs.base import BytesCodec, Codec, StrCodec, T
 from streambus_client._types import K, ReadableTopic, V
 from streambus_client.errors import InvalidArgumentError
@@ -87,8 +87,8 @@ class Topic(ReadableTopic[K, V]):
         key: type[K] | Codec[K] = RAW,  # type: ignore[assignment]  # K defaults to RAW's type
         value: type[V] | Codec[V] = RAW,  # type: ignore[assignment]  # V defaults to RAW's type
     ) -> None:
-        check_topic(name)
-        self._name = name
+        self._name = topic_name(name)
+        check_topic(self._name)
         self._key: Codec[K] = _codec_for("key", key)
         self._value: Codec[V] = _codec_for("value", value)
 
