@@ -41,7 +41,7 @@ def default_name(connector: str) -> str:
 
 @dataclass(frozen=True, kw_only=True)
 class PostgresSettings:
-    """docs/connect/postgres.md describes each setting."""
+    """docs/reference/postgres.md describes each setting."""
 
     url: str
     password: str | None = field(default=None, repr=False)
