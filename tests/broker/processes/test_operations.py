@@ -252,15 +252,16 @@ def test_full_disk_serves_reads_across_a_kill_and_resumes(service, count):
 
 
 @drill
-def test_host_with_its_own_cluster_refuses_to_join_another(service, count):
+def test_host_with_its_own_cluster_does_not_join_another(service, count):
     fill(service, count)
     assert service.stop() == 0
     with EmbeddedBroker() as other:
         service.launch("--join", other.address)
-        assert service.server.wait_for_exit(60) == 1
-    service.server.stop()
-    assert "belongs to another one" in service.log()[-1]["event"]
-    service.start()
+        wait_until(lambda: "belongs to another one" in str(service.log()), pause_s=0.2)
+        if count == 1:  # a cluster with further members only warns
+            assert service.server.wait_for_exit(60) == 1
+            service.server.stop()
+            service.start()
     assert_resumes(service)
 
 

@@ -127,7 +127,6 @@ def _run_supervised(assignment: str, arguments: Sequence[str]) -> int:
     from streambus_broker.liveness.registration import RemovedBrokerError
     from streambus_broker.processes.agent import Agent
     from streambus_broker.processes.channel import Exit
-    from streambus_broker.quorum.bootstrap import JoinError
 
     share_one_arena()
     try:
@@ -140,7 +139,7 @@ def _run_supervised(assignment: str, arguments: Sequence[str]) -> int:
         if isinstance(exc.__cause__, RemovedBrokerError):
             return Exit.REMOVED
         _report_error(str(exc), "run", "internal", None)
-        return Exit.OTHER_CLUSTER if isinstance(exc.__cause__, JoinError) else EXIT_FAILED
+        return EXIT_FAILED
 
 
 def _capture_library_logs(config: BrokerConfig, stream: TextIO) -> Logger:

@@ -33,8 +33,6 @@ class Exit(IntEnum):
     """The cluster has removed this broker."""
     OUTDATED = 82
     """The supervisor's build is no longer the installed one."""
-    OTHER_CLUSTER = 83
-    """``join`` names another cluster than that of the data directory."""
 
 
 class Growth(StrEnum):

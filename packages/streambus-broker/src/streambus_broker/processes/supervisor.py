@@ -247,7 +247,7 @@ class Supervisor:
             if code == Exit.OUTDATED or (code == Exit.RESTART and self._is_reconfigured()):
                 self._logger.info("supervise", "restarting with a new release or new settings")
                 self._ending.set()
-            elif child is first and (first.start is None or code == Exit.OTHER_CLUSTER):
+            elif child is first and first.start is None:
                 raise ProcessError(_describe_exit(child, code), 2 if code == 2 else 1)
             elif code == Exit.REMOVED:
                 self._on_removal(child)

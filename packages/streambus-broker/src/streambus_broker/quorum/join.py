@@ -53,11 +53,12 @@ async def join_quorum(
     reads in the metadata that it was removed.
 
     The join address may now belong to a different cluster. If the broker's own cluster has other
-    hosts, which may need its vote, or was rebuilt by `streambus recover`, the broker logs the
+    members, which may need its vote, or was rebuilt by `streambus recover`, the broker logs the
     mismatch and stays in its own cluster.
 
     Raises:
-        JoinError: The data directory belongs to a different cluster, which has no other host.
+        JoinError: The data directory belongs to a different cluster, of which this broker is the
+            only member.
     """
     host, port = node.advertised
     request = AlterMemberRequest("add", node.config.node_id, host, port)
@@ -105,7 +106,8 @@ async def _request_join(
         The address for the next join request.
 
     Raises:
-        JoinError: The data directory belongs to a different cluster, which has no other host.
+        JoinError: The data directory belongs to a different cluster, of which this broker is the
+            only member.
         PeerError: No broker of this cluster responds at the address.
     """
     async with query_member(address, node.server.credentials) as (link, found):
@@ -116,10 +118,7 @@ async def _request_join(
                 f" {node.config.data_dir} belongs to another one; join that one, or choose an"
                 " empty directory",
             )
-            has_peers = _is_member(node, quorum) and not (
-                quorum.is_sole_voter
-                and all(each in node.siblings for each in quorum.membership.members())
-            )
+            has_peers = _is_member(node, quorum) and len(quorum.membership.members()) > 1
             if has_peers or is_recovered(quorum.name):
                 raise PeerError(f"this broker stays in its own cluster: {foreign}")
             raise foreign
