@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import errno
+from dataclasses import replace
 from random import Random
 
 import pytest
@@ -11,7 +12,8 @@ import pytest
 from streambus_broker.broker import Broker
 from streambus_broker.config import BrokerConfig
 from streambus_broker.environment import Environment
-from streambus_broker.testing import Simulation
+from streambus_broker.testing import SimulatedCluster, Simulation
+from streambus_broker.testing.machine import Machine
 from streambus_client import AsyncAdmin, AsyncConsumer, AsyncProducer
 from streambus_client.errors import BrokerUnavailableError, ClientError
 from streambus_storage.testing import SimulatedClock, SimulatedFileSystem, SimulatedScheduler
@@ -110,3 +112,59 @@ def test_nothing_is_acknowledged_after_a_failed_sync() -> None:
         await world.simulation.process("clients", "10.0.0.2").start(clients)
 
     world.simulation.run(main, limit_s=600)
+
+
+async def start_host(cluster, node_ids):
+    """Start brokers as a supervisor does; return their machines."""
+    simulation = cluster.simulation
+    machines = {e: Machine(simulation, n, cluster.bucket) for n, e in enumerate(node_ids, 1)}
+    addresses = {node_id: f"{each.name}:9092" for node_id, each in machines.items()}
+
+    async def serve(node_id, machine):
+        config = BrokerConfig(
+            data_dir="/b", listen=addresses[node_id], http="off", insecure=True, node_id=node_id,
+            host_id="a", join=ADDRESS if node_id > 1 else "",
+        )  # fmt: skip
+        doors = machine.doors(Random(node_id), 0.002)
+        if len(machines) > 1:
+            doors = replace(doors, call_supervisor=pytest.fail)  # only HTTP requests call it
+        async with Broker(config, doors=doors) as machine.broker:
+            machine.broker.node.siblings.set_addresses(addresses)
+            await asyncio.sleep(1e9)
+
+    for node_id, machine in machines.items():
+        machine.begin(f"broker-{node_id}").start(serve, node_id, machine)
+        await asyncio.sleep(5)
+    return machines
+
+
+@pytest.mark.parametrize("node_ids", [[1], [1, 1000101]])
+def test_the_only_host_serves_reads_after_a_failed_sync(node_ids):
+    cluster = SimulatedCluster(1, brokers=1)
+
+    async def clients(machines):
+        async with (
+            AsyncAdmin(ADDRESS, random=Random(1)) as admin,
+            AsyncProducer(ADDRESS, acks="all", retries_max=0, random=Random(2)) as producer,
+        ):
+            await admin.create_topic("t", partitions=2)
+            assert {e.leader for e in (await admin.describe_topic("t")).partitions} == {*node_ids}
+            for partition in (0, 1):
+                await producer.send("t", b"before", partition=partition)
+            for each in machines.values():
+                each.disk.fail("sync", error=errno.EIO, path="/b/data")
+            for partition in (0, 1, 0, 1):
+                with pytest.raises(ClientError):
+                    await producer.send("t", b"not durable", partition=partition)
+                await asyncio.sleep(5)
+            async with AsyncConsumer(ADDRESS, "t", start="earliest", random=Random(3)) as consumer:
+                found = [each.value for _ in range(3) for each in await consumer.poll(timeout=2)]
+            assert found == [b"before"] * 2
+            health = await admin.cluster_health()
+            assert not health.can_write
+            assert "storage_failed" in {each.code for each in health.problems}
+
+    async def main():
+        await cluster.process("clients").start(clients, await start_host(cluster, node_ids))
+
+    cluster.simulation.run(main, limit_s=600)

@@ -260,8 +260,17 @@ class Registration:
         )
 
     def _storage_failed(self) -> bool:
-        """Whether the data tree has failed or the metadata log is full: keepalives stop then."""
+        """Whether the data tree has failed or the metadata log is full."""
         return self._node.storage.is_final or self._quorum.full is not None
+
+    def _withholds_keepalives(self) -> bool:
+        """Whether this broker lets its registration expire, because its storage has failed.
+
+        No other host could replace the only one, so that keeps serving reads from a failed data
+        tree. A broker with a full metadata log would miss changes of leaders and permissions.
+        """
+        quorum = self._quorum
+        return quorum.full is not None or (self._node.storage.is_final and not quorum.is_only_host)
 
     def _has_unpublished_listeners(self) -> bool:
         """Whether this broker registered before the cluster's level allowed named listeners."""
@@ -344,7 +353,7 @@ class Registration:
     async def _keepalive(self) -> None:
         node, quorum = self._node, self._quorum
         me = node.registration
-        if me is None or quorum.is_controller or self._storage_failed():
+        if me is None or quorum.is_controller or self._withholds_keepalives():
             return
         link = quorum.transport.link(quorum.controller or -1)
         if link is None:
@@ -377,7 +386,7 @@ class Registration:
             self.lease.revoke()
             node.leads_until_s = self.lease.until_s
             await asyncio.sleep(_PAUSE_S)  # the fencing is not applied here yet
-            if node.registration is me:
+            if node.registration is me and not self._storage_failed():
                 await self._reregister()
 
     async def _check_if_isolated(self) -> None:
@@ -410,12 +419,12 @@ class Registration:
         """As the controller, renew this broker's own lease by a majority's confirmation.
 
         A controller whose data tree has failed stays the controller, because it can still write
-        metadata. But its own registration and lease end, as any other broker's would.
+        metadata. But `_withholds_keepalives` applies to it as to any other broker.
         """
         node, control = self._node, self._control
         if confirmed_s is None:
             return
-        is_alive = node.registration is not None and not self._storage_failed()
+        is_alive = node.registration is not None and not self._withholds_keepalives()
         has_contact = is_alive and control.failure_detector.record_keepalive(
             node.config.node_id, confirmed_s
         )
