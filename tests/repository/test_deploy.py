@@ -87,8 +87,32 @@ def test_security_init_secures_the_directory_that_serve_uses(variable, tmp_path)
     assert load_config(None, {variable: str(data)}).config.security == str(data / "security")
 
 
-@pytest.mark.parametrize("key", ["data_dir", "security"])
-def test_every_security_command_follows_the_settings_file(key, tmp_path, monkeypatch):
+@pytest.mark.parametrize(
+    ("listen", "flags", "advertise"),
+    [
+        ("[::]:9092", {}, "localhost:9092"),
+        ("0.0.0.0:19092", {}, "localhost:19092"),
+        ("127.0.0.1:19092", {"listen": "0.0.0.0:9092"}, "localhost:9092"),
+        ("0.0.0.0:19092", {"advertise": "bus:1"}, "bus:1"),
+    ],
+)
+def test_the_image_advertises_an_address_for_any_wildcard(listen, flags, advertise, tmp_path):
+    image = dict(each.split("=", 1) for each in instructions("ENV") if "DATA_DIR" not in each)
+    (file := tmp_path / "broker.toml").write_text(f'listen = "{listen}"\ninsecure = true')
+    assert load_config(str(file), image, flags).config.advertise == advertise
+
+
+@pytest.mark.parametrize("used", ["mounted/meta", "volume/data/CURRENT"])
+def test_no_move_into_other_data_is_advised(used, tmp_path):
+    for name in ("volume/meta", used):
+        (tmp_path / name).mkdir(parents=True)
+    (file := tmp_path / "broker.toml").write_text(f'data_dir = "{(tmp_path / used).parent}"')
+    image = {"STREAMBUS_FALLBACK_DATA_DIR": str(tmp_path / "volume")}
+    assert "do not merge" in load_config(str(file), image).warnings[0]
+
+
+@pytest.mark.parametrize(("key", "address"), [("data_dir", "advertise"), ("security", "listen")])
+def test_every_security_command_follows_the_settings_file(key, address, tmp_path, monkeypatch):
     def security(*words):
         return CliRunner().invoke(app, [*words, "--config", "broker.toml"])
 
@@ -99,7 +123,7 @@ def test_every_security_command_follows_the_settings_file(key, tmp_path, monkeyp
     file.write_text(f'{key}x = "chosen"')
     assert security("init").exit_code == 2
     assert os.listdir() == ["broker.toml"]
-    file.write_text(f'{key} = "chosen"\nnode_id = 7\nadvertise = "bus.example:9092"')
+    file.write_text(f'{key} = "chosen"\nnode_id = 7\n{address} = "bus.example:9092"')
     for words in (["init"], ["issue", "alice"], ["rotate"], ["renew"]):
         assert security(*words).exit_code == 0, words
     folder = load_config("broker.toml", os.environ).config.security

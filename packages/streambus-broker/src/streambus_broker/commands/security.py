@@ -26,7 +26,7 @@ from streambus_broker.commands.certificates import (
     token,
 )
 from streambus_broker.commands.output import Output, OutputOption, write_json
-from streambus_broker.config.addresses import OFF, parse_voters, split_address
+from streambus_broker.config.addresses import OFF, is_wildcard_address, parse_voters, split_address
 from streambus_broker.config.listeners import parse_listeners
 from streambus_broker.errors import BrokerError
 from streambus_broker.security.principal import BROKER, USER, USER_NAME_RULE, is_valid_user_name
@@ -233,10 +233,15 @@ app.command()(rotate)
 
 def _own_hosts(settings: ResolvedSettings) -> list[str]:
     """Return the names by which clients reach the local broker."""
-    addresses = [settings.text("advertise"), settings.text("kafka_advertise")]
-    addresses += parse_listeners(settings.text("advertised_listeners")).values()
+    addresses = [
+        settings.text("advertise") or settings.text("listen"),
+        settings.text("kafka_advertise") or settings.text("kafka_listen"),
+    ]
+    named = parse_listeners(settings.text("listeners"))
+    addresses += (named | parse_listeners(settings.text("advertised_listeners"))).values()
     hosts = [split_address(each)[0] for each in addresses if each not in ("", OFF)]
-    return [socket.gethostname(), *hosts]
+    others = [each for each in hosts if each not in _LOCAL_HOSTS and not is_wildcard_address(each)]
+    return [socket.gethostname(), *others]
 
 
 def _is_left_over(profile_folder: Path, staging: Path) -> bool:

@@ -10,6 +10,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, NamedTuple
 
 from streambus_broker._compat import RENAMED_SETTINGS
+from streambus_broker.config.addresses import is_wildcard_address, join_address, split_address
 from streambus_broker.config.broker import BrokerConfig
 from streambus_broker.config.table import parse_settings, settings_of
 from streambus_broker.errors import ConfigError, SettingError
@@ -113,7 +114,11 @@ def resolve_settings(
         written = {} if path is None else read_config_file(path)
     except ConfigError as exc:
         problems += exc.problems
-    fallbacks = _read_fallbacks(environment, written)
+    fallbacks = {
+        key: environment[name]
+        for key in known
+        if (name := f"{FALLBACK_PREFIX}{key.upper()}") in environment
+    }
     take(fallbacks, {key: f"environment {FALLBACK_PREFIX}{key.upper()}" for key in fallbacks})
     take(written, dict.fromkeys(written, f"file {path}"))
     variables, warnings = read_environment(environment, [*known, *RENAMED_SETTINGS])
@@ -121,12 +126,18 @@ def resolve_settings(
     given = {key: value for key, value in flags.items() if value is not None}
     take(given, {key: f"flag --{key.replace('_', '-')}" for key in given})
     resolved = ResolvedSettings(values, sources, warnings, problems)
+    if (
+        "advertise" in fallbacks.keys() - {*written, *variables, *given}
+        and sources.get("listen") == f"file {path}"
+        and values["listen"] != fallbacks.get("listen")
+    ):
+        values["advertise"] = _advertise_for(resolved.text("listen"), resolved.text("advertise"))
     # Earlier images ignored the file's data_dir, so the fallback directory may be the one in use.
     former = "" if "data_dir" in variables | given else fallbacks.get("data_dir", "")
     if former and _is_other_in_use(former, resolved.text("data_dir")):
         warnings.append(
             f"data_dir in {path} is ignored, because {former} already holds a broker's data;"
-            f" stop the broker, and move its contents to {values['data_dir']}"
+            f" {_remedy_for_ignored(resolved.text('data_dir'))}"
         )
         take({"data_dir": former}, {"data_dir": f"environment {FALLBACK_PREFIX}DATA_DIR"})
     values["security"] = values.get("security") or find_security(resolved.text("data_dir"))
@@ -139,15 +150,18 @@ def resolve_settings(
     return resolved
 
 
-def _read_fallbacks(
-    environment: Mapping[str, str], written: Mapping[str, object]
-) -> dict[str, str]:
-    """Return the fallback settings that apply below a settings file with the ``written`` values."""
-    names = {key: f"{FALLBACK_PREFIX}{key.upper()}" for key in settings_of(BrokerConfig)}
-    found = {key: environment[name] for key, name in names.items() if name in environment}
-    if written.get("listen") not in (None, found.get("listen")):
-        found.pop("advertise", None)  # it has the fallback listener's port
-    return found
+def _advertise_for(listen: str, fallback: str) -> str:
+    """Adapt the fallback's advertised address, which has the fallback's port, to a listener."""
+    host, port = split_address(listen)
+    is_needed = fallback and is_wildcard_address(host)
+    return join_address(split_address(fallback)[0], port) if is_needed else ""
+
+
+def _remedy_for_ignored(data_dir: str) -> str:
+    """Never advise a move into another broker's directory, or into one of this broker's trees."""
+    if any(resolve_existing(f"{data_dir}/{name}") for name in ("meta", "processes", "CURRENT")):
+        return f"{data_dir} holds data too, so do not merge them; choose with --data-dir"
+    return f"stop the broker, and move its contents to {data_dir}"
 
 
 def _is_other_in_use(fallback_dir: str, data_dir: str) -> bool:
