@@ -199,10 +199,11 @@ async def _serve(
     stop, restart = asyncio.Event(), asyncio.Event()
     stop_on_signals(loop, stop)
     call = None if agent is None else agent.connect(stop.set)
+    service = config if call is None else BrokerConfig(**await call("settings"))
     environment = Environment(
         steady_s=steady_clock_s,
         restart=restart.set,
-        restart_obstacle=lambda: restart_obstacle(lambda: _reload(arguments)),
+        restart_obstacle=lambda: restart_obstacle(service, lambda: _reload(arguments)),
         call_supervisor=call,
     )
     async with Broker(config, doors=environment, log_stream=log_stream) as broker:

@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 import os
+from pathlib import Path
 from typing import TYPE_CHECKING
 
-from streambus_broker.config.addresses import OFF
+from streambus_broker.config.addresses import OFF, join_address, split_address
 from streambus_broker.config.advertised import check_advertised
 from streambus_broker.environment import wall_clock_ms
 from streambus_broker.errors import ConfigError, SettingError
+from streambus_broker.network.listener import bind
 from streambus_broker.network.server import check_sasl
 from streambus_broker.processes.cores import requested_count
 from streambus_broker.processes.layout import Layout
-from streambus_broker.processes.settings import check_count
+from streambus_broker.processes.settings import BOUND, addresses, check_count
 from streambus_broker.security.credentials import Credentials, CredentialsError
 from streambus_broker.security.loader import load_token_verifier
 from streambus_broker.telemetry.exporters import find_exporters
@@ -28,8 +30,7 @@ def check_settings(config: BrokerConfig) -> None:
         BrokerError: A broker would not start with these settings.
     """
     check_advertised(config)
-    count = max(requested_count(config) or 1, max(Layout(config.data_dir).directories()) + 1)
-    if count > 1:
+    if (count := _process_count(config)) > 1:
         check_count(config, count)
     if config.log_file and not _is_writable(config.log_file):
         remedy = "name a file in a directory that exists and that the broker may write to"
@@ -39,6 +40,41 @@ def check_settings(config: BrokerConfig) -> None:
     load_token_verifier(config, wall_clock_ms)
     if not config.token:  # otherwise the start may fetch certificates
         _check_certificates(config)
+
+
+def check_change(running: BrokerConfig, config: BrokerConfig) -> None:
+    """Check the identity, directory and ports with which a running service would restart.
+
+    Raises:
+        BrokerError: The service would not start with ``config``.
+    """
+    directory = Path(os.path.realpath(config.data_dir))
+    if directory != Path(os.path.realpath(running.data_dir)):
+        nearest = next(filter(os.path.exists, (directory, *directory.parents)))
+        if not (nearest.is_dir() and os.access(nearest, os.W_OK)):
+            problem, remedy = "is not writable", "name a directory that the broker may write to"
+            raise ConfigError([SettingError("data_dir", config.data_dir, problem, remedy)])
+    elif config.node_id != running.node_id:
+        problem, remedy = "is not that of the data directory", f"set it to {running.node_id}"
+        raise ConfigError([SettingError("node_id", config.node_id, problem, remedy)])
+    held = {port for _, _, port in _bound(running)}
+    for key, host, port in _bound(config):
+        may_be_held = port in held or 0 in held  # then only the host can be checked
+        bind(join_address(host, 0 if may_be_held else port), key)[0].close()
+
+
+def _process_count(config: BrokerConfig) -> int:
+    return max(requested_count(config) or 1, max(Layout(config.data_dir).directories()) + 1)
+
+
+def _bound(config: BrokerConfig) -> list[tuple[str, str, int]]:
+    """The setting, host and port of every socket on which a service listens."""
+    return [
+        (key, *split_address(address))
+        for key in (*BOUND, "http")
+        for index in range(1 if key == "http" else _process_count(config))
+        for address in addresses(config, key, index).values()
+    ]
 
 
 def _is_writable(path: str) -> bool:

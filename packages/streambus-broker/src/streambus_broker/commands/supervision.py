@@ -51,15 +51,18 @@ def announce(banner: str) -> None:
     notify("READY=1")
 
 
-def restart_obstacle(reload: Callable[[], BrokerConfig]) -> str | None:
+def restart_obstacle(running: BrokerConfig, reload: Callable[[], BrokerConfig]) -> str | None:
     """Return why this process's command would not start again, or None. Blocks."""
+    is_valid = False
     try:
         config = reload()
-        from streambus_broker.commands.settings_check import check_settings  # slow to import
+        from streambus_broker.commands import settings_check  # slow to import
 
-        check_settings(config)
+        settings_check.check_settings(config)
+        is_valid = True
+        settings_check.check_change(running, config)
     except BrokerError as error:
-        return None if _is_accepted_by_installed_release() else str(error)
+        return str(error) if is_valid or not _is_accepted_by_installed_release() else None
     except Exception as error:  # noqa: BLE001 - the import may have met another release's files
         logging.getLogger(__name__).warning("the settings were not fully checked: %r", error)
     return None

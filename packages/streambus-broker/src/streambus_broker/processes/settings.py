@@ -26,9 +26,15 @@ _ADVERTISED = ("advertise", "advertised_listeners", "kafka_advertise")
 _PORT_MAX = 65_535
 
 
+def service_settings(config: BrokerConfig) -> dict[str, Any]:
+    """The arguments that recreate a `BrokerConfig` in another process."""
+    values = {key: getattr(config, key) for key in settings_of(BrokerConfig)}
+    return {key: value for key, value in values.items() if not isinstance(value, DefaultString)}
+
+
 def process_settings(config: BrokerConfig, index: int) -> dict[str, Any]:
     """The arguments of a process's `BrokerConfig`, except for those that process 0 supplies."""
-    values = {key: getattr(config, key) for key in settings_of(BrokerConfig)}
+    values = service_settings(config)
     values |= {"processes": "1", "http": OFF, "host_id": config.host_id or f"host-{config.node_id}"}
     if index:
         values |= {
@@ -41,7 +47,7 @@ def process_settings(config: BrokerConfig, index: int) -> dict[str, Any]:
         for key in (*BOUND, *_ADVERTISED):
             if shifted := addresses(config, key, index):
                 values[key] = format_addresses(shifted)
-    return {key: value for key, value in values.items() if not isinstance(value, DefaultString)}
+    return values
 
 
 def addresses(config: BrokerConfig, key: str, index: int = 0) -> dict[str, str]:

@@ -32,7 +32,13 @@ from streambus_broker.processes.channel import Exit, Growth, GrowthCheck
 from streambus_broker.processes.child import CHECK_S, Child
 from streambus_broker.processes.layout import Layout, Target
 from streambus_broker.processes.metadata_check import check_metadata
-from streambus_broker.processes.settings import BOUND, addresses, check_count, process_settings
+from streambus_broker.processes.settings import (
+    BOUND,
+    addresses,
+    check_count,
+    process_settings,
+    service_settings,
+)
 from streambus_broker.telemetry.health import ProcessState
 from streambus_broker.telemetry.logs import LogSink
 from streambus_client.runtime.children import reap_orphans
@@ -238,7 +244,11 @@ class Supervisor:
             if child is not first and first.start is not None:
                 settings |= first.start.shared
             began_s = loop.time()
-            handlers: dict[str, Any] = {"gather": self._gather, "states": self._states}
+            handlers: dict[str, Any] = {
+                "gather": self._gather,
+                "settings": lambda: service_settings(self._config),
+                "states": self._states,
+            }
             hang_timeout_s = self._config.process_hang_timeout_ms / 1000
             code = await child.run(settings, handlers, self._http, hang_timeout_s)
             if self._ending.is_set():
