@@ -59,7 +59,9 @@ def test_malicious_pattern_terminates() -> None:
 @pytest.mark.parametrize(
     "text",
     ["(", ")", "a)", "[", "[a", "*a", "a**b|*", "a{3,1}", r"(a)\1", "(?=a)", "[z-a]",
-     "((((a{99}){99}){99}){99})", "\\", "a{1001}", "a)(b", "(?i)" + r"\PL" * 33],
+     "((((a{99}){99}){99}){99})", "\\", "a{1001}", "a)(b", "(?i)" + r"\PL" * 65,
+     "(?i)" + "[a-\u2fff]" * 65],
+    ids=lambda text: text[:30],
 )  # fmt: skip
 def test_invalid_pattern_is_refused(text: str) -> None:
     with pytest.raises(PatternError):
@@ -69,14 +71,18 @@ def test_invalid_pattern_is_refused(text: str) -> None:
 PIECES = r"""a b A 1 é - - . _ & && ~~ # , [ [ [^ ] ] ( ) ) (?: (?i: (?i)a (?s). (?P<n> (?= | * + ?
     { } {2} {1,} {,2} {01} ^ $ \A \z \b \d \D \w \W \s \S \pL \p{^Lu} \PN [:alpha:] [:^digit:] \Qa.
     \E \. \- \_ \< \\ \] \x61 \x{41} \141 \1 \n \a \e \Z""".split()  # noqa: SIM905 - a long list
+RARE = [
+    "(?)a", "(?ii)a", "(?i-i)a", "(?-)a", "(?i:a)a", "((?i)a)a", "(?i)a(?-i)a", "(?i)[[:^lower:]]",
+    "(?i)" + "|".join([r"a\S+"] * 100), "((a?){100}){10}", "((a?){100}b){11}", "a{99}(b){99}",
+]  # fmt: skip
 NAMES = ["", *"abksA1é-._&<]{\r\n", "aa", "ab", "a.", "a-", "a1", "Aa", "aé", "a{,2}"]
 
 
 def test_patterns_agree_with_re2():
     rng, options, differences = random.Random(1), re2.Options(), []
     options.log_errors = False
-    for _ in range(3000):
-        text = rng.choice(["%s", "[%s]"]) % "".join(rng.choices(PIECES, k=rng.randint(1, 4)))
+    forms = rng.choices(["%s", "[%s]"], k=3000)
+    for text in RARE + [e % "".join(rng.choices(PIECES, k=rng.randint(1, 4))) for e in forms]:
         results = []
         for matcher in (lambda t: re2.compile(t, options).fullmatch, lambda t: Pattern(t).matches):
             try:

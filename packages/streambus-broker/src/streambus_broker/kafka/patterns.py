@@ -8,13 +8,15 @@ This module translates the syntax in which the two engines differ.
 from __future__ import annotations
 
 import re
+from dataclasses import dataclass
 from functools import lru_cache
 
 LENGTH_MAX = 20_000
 """The maximum length of a pattern, in characters."""
 _MEMORY_BYTES_MAX = 4 << 20
 _REPEATS_MAX = 1_000
-_FOLDED_RANGES_MAX = 32
+"""As in RE2, this also limits the product of nested counts, and so the cost of a match."""
+_FOLDED_RANGES_MAX, _LARGE_RANGE = 64, 8192
 """Under ``(?i)``, each large range of Unicode takes milliseconds to compile."""
 
 _SET = r"\\[dswDSW]|\\[pP](?:\{\^?\w{1,40}\}|\w)"
@@ -26,7 +28,7 @@ _TOKEN = re.compile(
     r"|(?P<class>\[\^?)"
     rf"|(?P<repeat>(?:[*+?]|\{{{_COUNT}(?:,{_COUNT}?)?\}})\??)"
     r"|(?P<group>\((?:\?P?<\w+>|(?!\?)))"
-    r"|(?P<flags>\(\?[imsU-]*[:)])|(?P<end>\))|(?P<dot>\.)|(?P<same>[|^$]|\\[Az])"
+    r"|(?P<flags>\(\?[imsU]*(?:-[imsU]+)?[:)])|(?P<end>\))|(?P<dot>\.)|(?P<same>[|^$]|\\[Az])"
     rf"|(?P<set>{_SET}|\\[bBC])"
     rf"|(?P<character>(?!\()(?:{_CHARACTER}))"
 )
@@ -76,58 +78,92 @@ class Pattern:
         return self._compiled.is_valid(name)
 
 
+@dataclass
+class _Group:
+    """An open group: its flags, and the highest product of nested repeat counts inside it."""
+
+    flags: frozenset[str] = frozenset()
+    repeats: int = 1
+
+    def set_flags(self, token: str) -> str:
+        """Apply ``(?flags)`` or ``(?flags:``, and translate it; Rust refuses a repeated flag."""
+        added, _, removed = token[2:-1].partition("-")
+        self.flags = self.flags.union(added).difference(removed)
+        on, off = ("".join(e for e in "im" if (e in self.flags) == is_on) for is_on in (1, 0))
+        return f"(?{on}-{off}".removesuffix("-") + token[-1]
+
+
 def _translate(text: str) -> str:
     """Rewrite a pattern in Rust's syntax, or raise `ValueError`."""
     parts, position, previous = [], 0, None
-    dots = [_DOT]  # for each open group; jsonschema-rs ignores the flag s
+    groups, repeats, folding_cost = [_Group()], 1, 0
     while position < len(text):
         token = _TOKEN.match(text, position)
         if token is None:
             raise ValueError(f"unsupported group at character {position + 1}")
-        part, position = token[0], token.end()
-        match token.lastgroup:
-            case "quoted":
-                part = "".join(_literal(ord(each)) for each in token["quoted"])
-            case "class":
-                items, position = _class_items(text, position)
-                part += f"{items}]"
+        part, position, kind, flags = token[0], token.end(), token.lastgroup, groups[-1].flags
+        match kind:
             case "repeat":
-                count = max(map(int, re.findall("[0-9]+", part)), default=0)
-                if previous == "repeat" or count > _REPEATS_MAX:
+                repeats *= max([1, *map(int, re.findall("[0-9]+", part))])
+                if previous == "repeat" or repeats > _REPEATS_MAX:
                     raise ValueError(f"invalid repetition {part}")
-            case "group":
-                part = "(?:"
-                dots.append(dots[-1])
-            case "flags":
-                if part.endswith(":"):
-                    dots.append(dots[-1])
-                if "s" in part:
-                    dots[-1] = _DOT if "s" in part.partition("-")[2] else _ANY
+            case "group" | "flags":
+                if not part.endswith(")"):
+                    groups.append(_Group(flags))
+                part = groups[-1].set_flags(part) if kind == "flags" else "(?:"
             case "end":
-                dots.pop()
-                if not dots:
+                repeats = groups.pop().repeats
+                if not groups:
                     raise ValueError("unexpected )")
-            case "dot":
-                part = dots[-1]
-            case "set":
-                part = _SPECIAL.get(part) or f"[{_set(part)}]"
-            case "character":
-                part = _character(part)
+            case _:
+                part, position = _atom(token, flags)
+                repeats = 1 if part else repeats
+                folding_cost += _folding_cost(part) if "i" in flags else 0
+        if folding_cost > _FOLDED_RANGES_MAX * _LARGE_RANGE:
+            raise ValueError("too many Unicode classes for (?i)")
+        if kind in ("repeat", "end"):
+            groups[-1].repeats = max(groups[-1].repeats, repeats)
         parts.append(part)
-        previous = token.lastgroup
-    result = "".join(parts)
-    large_ranges = re.findall(r"\\[pP]|-\\x\{(?:\w{5}|[3-9a-f]\w{3})", result)
-    if len(large_ranges) > _FOLDED_RANGES_MAX and re.search(r"\(\?[msU]*i", result):
-        raise ValueError("too many Unicode classes for (?i)")
-    return result
+        previous = kind if part else previous
+    return "".join(parts)
 
 
-def _class_items(text: str, position: int) -> tuple[str, int]:
+def _atom(token: re.Match[str], flags: frozenset[str]) -> tuple[str, int]:
+    """Translate text, a class, an assertion or ``|``; also return the position after its end."""
+    part, end = token[0], token.end()
+    match token.lastgroup:
+        case "quoted":
+            part = "".join(_literal(ord(each)) for each in token["quoted"])
+        case "class":
+            items, end = _class_items(token.string, end, ignores_case="i" in flags)
+            part += f"{items}]"
+        case "dot":
+            part = _ANY if "s" in flags else _DOT  # jsonschema-rs ignores this flag
+        case "set" if part[1] in "DSW":
+            part = f"[^{_set(part.lower())}]"
+        case "set":
+            part = _SPECIAL.get(part) or f"[{_set(part)}]"
+        case "character":
+            part = _character(part)
+    return part, end
+
+
+def _folding_cost(part: str) -> int:
+    """Estimate the work of ignoring case in a translated class, in code points."""
+    ranges = re.findall(r"\\x\{(\w+)\}-\\x\{(\w+)\}", part)
+    widths = [abs(int(last, 16) - int(first, 16)) for first, last in ranges]
+    return sum(min(e, _LARGE_RANGE) for e in widths) + _LARGE_RANGE * part.lower().count(r"\p")
+
+
+def _class_items(text: str, position: int, *, ignores_case: bool) -> tuple[str, int]:
     """Translate the inside of a character class; also return the position after its end."""
     parts = []
     while item := _CLASS_ITEM.match(text, position):
         named, *ends = item.groups()
-        parts.append(_set(named) if named else "-".join(_character(end) for end in ends if end))
+        if named:
+            parts.append(_set(named, ignores_case=ignores_case))
+        else:
+            parts.append("-".join(_character(end) for end in ends if end))
         position = item.end()
         if text.startswith("]", position):
             return "".join(parts), position + 1
@@ -135,7 +171,7 @@ def _class_items(text: str, position: int) -> tuple[str, int]:
 
 
 @lru_cache
-def _set(text: str) -> str:
+def _set(text: str, *, ignores_case: bool = False) -> str:
     """Translate a named set of characters into the items of a class."""
     if text[1] in "pP":
         return f"\\{text[1].swapcase()}{{{text[4:]}" if "^" in text else text
@@ -144,7 +180,8 @@ def _set(text: str) -> str:
         raise ValueError(f"unknown class {text}")
     if "^" not in text and not text.isupper():
         return items
-    others = re.sub(f"[{items}]", "é", bytes(range(128)).decode()).split("é")
+    flags = re.IGNORECASE if ignores_case else re.NOFLAG
+    others = re.split(f"[{items}]", bytes(range(128)).decode(), flags=flags)
     ranges = (f"{_literal(ord(run[0]))}-{_literal(ord(run[-1]))}" for run in others if run)
     return "".join(ranges) + _NOT_ASCII
 
