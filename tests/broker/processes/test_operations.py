@@ -140,7 +140,11 @@ def test_restart_is_refused_while_the_settings_are_wrong(service, count):
     service.wait_settled(count)
     with Admin(service.address) as admin:
         last, path = count - 1, '"/dev/null/log"'
-        for index, key, value in (0, "log_levle", 1), (last, "log_file", path), (last, "node_id", 2):
+        for index, key, value in (
+            (0, "log_levle", 1),
+            (last, "log_file", path),
+            (last, "node_id", 2),
+        ):
             settings.write_text(f"{key} = {value}")
             with pytest.raises(BrokerError, match=f"keeps running.*{key}"):
                 admin.alter_member(process_node_id(1, index), "restart")
