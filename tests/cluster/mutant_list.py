@@ -215,7 +215,7 @@ _COMMIT = [
     Mutant(
         "deposed-leader-acknowledges",
         "partitions.replica",
-        "Replica.stop_leading",
+        "Replica.fail_waiters",
         "callback(reason)",
         "callback(None)",
         "who waits when leadership ends is told that all is well",

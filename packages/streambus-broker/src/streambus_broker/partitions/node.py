@@ -766,8 +766,12 @@ class Node:
                 if error is not None:
                     assert isinstance(error, StorageError)
                     _, detail = self.storage.record_failure("sync", error)
-                    if replica.leading is leader_state:
+                    if replica.leading is not leader_state:
+                        continue
+                    if leader_state.followers or replica.topic == COORDINATION_TOPIC:
                         replica.stop_leading(detail)
+                    else:  # the only replica keeps serving reads, and commits nothing more
+                        replica.fail_waiters(detail)
                 elif replica.leading is leader_state:
                     replica.stored.mark_durable(written)
                     leader_state.record_sync(written.end)

@@ -105,12 +105,16 @@ class Replica:
         if self.leading is not None:
             self.leading.end()
         self.leading = None
+        self.fail_waiters(reason)
+
+    def fail_waiters(self, reason: str) -> None:
+        """Fail every request that waits for a commit."""
         waiting, self.waiting = self.waiting, []
         for _, _, callback in waiting:
             callback(reason)
 
     def when_committed(self, offset: int, callback: Callable[[str | None], None]) -> CommitWaiter:
-        """Call back when the high watermark reaches ``offset``, or leadership ends."""
+        """Call back when the high watermark reaches ``offset``, or the commit fails."""
         self._count += 1
         waiting = offset, self._count, callback
         insort(self.waiting, waiting)
