@@ -116,9 +116,10 @@ def topic_name(topic: TopicLike) -> str:
     return topic.name if isinstance(topic, ReadableTopic) else _plain_str(topic)
 
 
-def _plain_str(value: str) -> str:
+def _plain_str(value: Any) -> str:
     """Convert a subclass of str, such as an enum's member, for which ``str`` gives other text."""
-    return str.__str__(value) if isinstance(value, str) else value
+    plain: str = str.__str__(value) if isinstance(value, str) else value
+    return plain
 
 
 def topic_names(topics: Any) -> Any:
