@@ -192,8 +192,8 @@ _COMMIT = [
         "lost-follower-still-counts",
         "partitions.leader",
         "LeaderReplication.reset_follower",
-        "progress.fetch_offset = progress.durable = UNKNOWN",
-        "progress.fetch_offset = progress.durable = self.log_end",
+        "progress.fetch_offset = progress.requested_offset = progress.durable = UNKNOWN",
+        "progress.fetch_offset = progress.requested_offset = progress.durable = self.log_end",
         "a follower whose session ended counts as if it had everything",
     ),
     Mutant(
