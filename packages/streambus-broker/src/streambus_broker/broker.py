@@ -663,14 +663,14 @@ class Broker(BrokerAliases):
 
     async def _serve_http(self, listener: socket.socket) -> None:
         # The import is slow. So a thread does it after the first clients have been served, or as
-        # soon as a probe connects.
+        # soon as a probe connects. An anyio thread would first import anyio's whole backend.
         loop, connected = asyncio.get_running_loop(), asyncio.Event()
         loop.add_reader(descriptor := listener.fileno(), connected.set)
         try:
             await wait_and_clear(connected, _HTTP_DELAY_S)
         finally:
             loop.remove_reader(descriptor)
-        http = await anyio.to_thread.run_sync(import_module, "streambus_broker.http.app")
+        http = await asyncio.to_thread(import_module, "streambus_broker.http.app")
         await http.serve_http(self, listener)
 
     def logger(self, component: str) -> Logger:
