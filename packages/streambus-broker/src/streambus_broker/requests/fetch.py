@@ -168,8 +168,12 @@ class FetchApi:
             if wait.on_room is not None:
                 deferred.call.connection.account.waiters.pop(wait.on_room, None)
                 wait.on_room = None
-            respond = partial(self._respond_late, deferred, request)
-            self._node.server.scheduler.run(deferred.call.connection.flow, respond)
+            scheduler = self._node.server.scheduler
+            if len(due) == 1 and scheduler.sole_flow is not None:
+                self._respond_late(deferred, request)  # no other work competes
+            else:
+                respond = partial(self._respond_late, deferred, request)
+                scheduler.run(deferred.call.connection.flow, respond)
 
     def _respond_late(self, deferred: DeferredResponse, request: FetchRequest) -> None:
         if deferred.is_gone:
