@@ -146,7 +146,8 @@ class Pool:
         child, response = await self._send((attempt, job), is_retry=attempt > 1)
         child.job_count += 1
         if response is None:
-            child.failure_counts.pop(_topic_of(job), None)
+            if child.failure_counts:
+                child.failure_counts.pop(_topic_of(job), None)
             self._release(child)
             return
         if isinstance(response, Exit):
@@ -210,8 +211,9 @@ class Pool:
         """Offer a child for the next job, or end it at a limit."""
         if child.ending is None and not child.process.ended.done():
             child.idle_bytes = self._measure(child.process)
-            counts, is_kept = child.failure_counts, monotonic() < child.kept_until
-            failure_count = max(counts.values()) if counts and not is_kept else 0
+            failure_count = 0
+            if child.failure_counts and monotonic() >= child.kept_until:
+                failure_count = max(child.failure_counts.values())
             child.ending = self._limits.after_job(child.job_count, child.idle_bytes, failure_count)
             if child.ending is None:
                 self._set_idle(child)
