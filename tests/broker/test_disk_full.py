@@ -168,3 +168,26 @@ def test_the_only_host_serves_reads_after_a_failed_sync(node_ids):
         await cluster.process("clients").start(clients, await start_host(cluster, node_ids))
 
     cluster.simulation.run(main, limit_s=600)
+
+
+def test_a_new_leadership_does_not_commit_the_only_replicas_unsynced_records():
+    cluster = SimulatedCluster(1, brokers=1)
+
+    async def write():
+        async with (
+            AsyncAdmin(ADDRESS, random=Random(1)) as admin,
+            AsyncProducer(ADDRESS, acks=1, random=Random(2)) as producer,
+        ):
+            await admin.create_topic("t", partitions=1)
+            await producer.send("t", b"unsynced")
+
+    async def main():
+        node = (await start_host(cluster, [1]))[1].broker.node
+        await cluster.simulation.process("clients", "10.0.0.9").start(write)
+        [replica] = [each for each in node.replicas.values() if each.topic == "t"]
+        assert (replica.stored.durable, replica.stored.log.high_watermark) == (0, 1)
+        leader = replica.become_leader(1, min_in_sync=1, lag_s_max=1, now_s=0)
+        assert leader.high_watermark == 0, "a retry would be acknowledged at once"
+        assert leader.record_sync(1) == 1
+
+    cluster.simulation.run(main, limit_s=600)

@@ -224,7 +224,7 @@ _COMMIT = [
         "new-leader-commits-its-log",
         "partitions.replica",
         "Replica.become_leader",
-        "durable=self.stored.durable, high_watermark=log.high_watermark, min_in_sync=min_in_sync",
+        "durable=self.stored.durable, high_watermark=committed, min_in_sync=min_in_sync",
         "durable=self.stored.durable, high_watermark=log.next_offset, min_in_sync=min_in_sync",
         "a new leader takes its whole log for committed",
     ),

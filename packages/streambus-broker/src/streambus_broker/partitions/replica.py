@@ -86,13 +86,16 @@ class Replica:
         log.leader_epoch = record.leader_epoch
         log.leads = True
         self.fetches_from = NO_BROKER
+        committed = log.high_watermark
+        if len(record.replicas) == 1:  # its consumers also see the records that are not synced yet
+            committed = min(committed, self.stored.durable)
         self.leading = LeaderReplication(
             broker_id,
             record.replicas,
             record.in_sync,
             log_end=log.next_offset,
             durable=self.stored.durable,
-            high_watermark=log.high_watermark,
+            high_watermark=committed,
             min_in_sync=min_in_sync,
             lag_s_max=lag_s_max,
             now_s=now_s,
