@@ -24,6 +24,9 @@ _BLOCK_BYTES_MAX, _HISTORY_BYTES = 4 << 20, 64 << 10
 class Lz4File:
     """The content of an LZ4 file. A read that reaches damage raises, and must be the last."""
 
+    _block: io.BytesIO
+    _position: int
+
     def __init__(self, raw: IO[bytes]) -> None:
         self._raw = raw
         self._rewind()
