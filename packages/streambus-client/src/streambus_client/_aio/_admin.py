@@ -80,6 +80,7 @@ from streambus_client._arguments import (
     topic_names,
     validate_bool,
     validate_int,
+    validate_partitions,
 )
 from streambus_client._health.survey import cluster_health
 from streambus_client._options import ClientOptions, wall_clock_ms
@@ -305,7 +306,8 @@ class AsyncAdmin(AsyncClient):
             TopicNotFoundError: there is no such topic.
             BrokerUnreachableError: no broker responded in time.
         """
-        wanted, deadline = list(partitions), self._deadline()
+        wanted, deadline = list(validate_partitions(partitions)), self._deadline()
+        validate_bool("tombstones", tombstones)
         return await self._run(
             compaction_offsets(self._session, wanted, deadline, tombstones=tombstones)
         )

@@ -82,6 +82,7 @@ from streambus_client._arguments import (
     topic_names,
     validate_bool,
     validate_int,
+    validate_partitions,
 )
 from streambus_client._blocking._driver import Client
 from streambus_client._health.survey import cluster_health
@@ -302,7 +303,8 @@ class Admin(Client):
             TopicNotFoundError: there is no such topic.
             BrokerUnreachableError: no broker responded in time.
         """
-        wanted, deadline = list(partitions), self._deadline()
+        wanted, deadline = list(validate_partitions(partitions)), self._deadline()
+        validate_bool("tombstones", tombstones)
         return self._run(compaction_offsets(self._session, wanted, deadline, tombstones=tombstones))
 
     def cluster(self) -> ClusterInfo:
