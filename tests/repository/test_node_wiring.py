@@ -9,7 +9,7 @@ import streambus_broker
 STATE = {
     "advertised", "closing", "compaction_removed_bytes", "kafka_advertised",
     "listeners", "leads_until_s", "lease_lapses",
-    "may_have_strays", "retention_deleted_bytes", "rewind_failed",
+    "may_have_strays", "queue_record_bytes", "retention_deleted_bytes", "rewind_failed",
 }  # fmt: skip
 
 
