@@ -56,6 +56,7 @@ if TYPE_CHECKING:
     from streambus_broker.log.partition import PartitionLog
     from streambus_broker.network.calls import Call
     from streambus_broker.network.connection import Connection
+    from streambus_broker.network.scheduler import Flow
     from streambus_broker.partitions.consumer_sessions import (
         ConsumerSession,
         FetchPosition,
@@ -158,6 +159,7 @@ class FetchApi:
 
     def complete_fetches(self, due: list[DelayedFetch]) -> None:
         """Complete delayed fetches that are ready or have timed out."""
+        by_flow: dict[Flow, list[tuple[DeferredResponse, FetchRequest]]] = {}
         for wait in due:
             if wait.timer is not None:
                 wait.timer.cancel()
@@ -168,20 +170,23 @@ class FetchApi:
             if wait.on_room is not None:
                 deferred.call.connection.account.waiters.pop(wait.on_room, None)
                 wait.on_room = None
-            scheduler = self._node.server.scheduler
+            by_flow.setdefault(deferred.call.connection.flow, []).append((deferred, request))
+        scheduler = self._node.server.scheduler
+        for flow, fetches in by_flow.items():
             if len(due) == 1 and scheduler.sole_flow is not None:
-                self._respond_late(deferred, request)  # no other work competes
+                self._respond_late(fetches)  # no other work competes
             else:
-                respond = partial(self._respond_late, deferred, request)
-                scheduler.run(deferred.call.connection.flow, respond)
+                scheduler.run(flow, partial(self._respond_late, fetches))
 
-    def _respond_late(self, deferred: DeferredResponse, request: FetchRequest) -> None:
-        if deferred.is_gone:
-            deferred.drop()
-            return
-        results, size_bytes, _ = self._read(request, deferred.call.room_bytes())
-        self.record_bytes += size_bytes
-        deferred.respond(results)
+    def _respond_late(self, fetches: list[tuple[DeferredResponse, FetchRequest]]) -> None:
+        """Serve one connection's due fetches, which share its limit of queued bytes."""
+        for deferred, request in fetches:
+            if deferred.is_gone:
+                deferred.drop()
+                continue
+            results, size_bytes, _ = self._read(request, deferred.call.room_bytes())
+            self.record_bytes += size_bytes
+            deferred.respond(results)
 
     def _serve_fast_path(
         self, fast_path: FetchFastPath, correlation_id: int, body: bytes
