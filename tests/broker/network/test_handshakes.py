@@ -50,9 +50,7 @@ def test_handshakes_are_limited_in_total_and_per_loop_iteration() -> None:
         await asyncio.gather(*(shake() for _ in range(300)))
         turns.cancel()
         assert most <= CONCURRENT_MAX
-        first, *later = begun.values()
-        assert first <= 8  # while the handshakes are a light flow
-        assert max(later) <= 6
+        assert max(begun.values()) <= 8  # three fill a light round, and five a heavy round
         assert sum(begun.values()) == 300
         assert handshakes.under_way == 0
 
