@@ -628,6 +628,7 @@ def request_leader(
     with WriteOutcome() as outcome, RetryDeadline(session, str(where), deadline) as retry:
         outcome.maybe_written = maybe_written
         while True:
+            was_cached = session.cluster.leader(where) is not None
             address = yield from leader(session, where, deadline)
             left_s = max(deadline - session.clock(), 0.001)
             timeout_s, connect_s, leader_check = session.options.request_timeout_s, math.inf, None
@@ -649,7 +650,8 @@ def request_leader(
                 failure = error_for(code, str(where), detail or "")
             except GeneratorExit:  # calls with a short timeout must also find a new leader
                 session.cluster.note_response(address, came=False)
-                session.cluster.mark_stale(where.topic)
+                if was_cached:  # a lookup in every call could leave no time for the request
+                    session.cluster.mark_stale(where.topic)
                 raise
             except ClientError as error:
                 if isinstance(error, NO_RESPONSE):
