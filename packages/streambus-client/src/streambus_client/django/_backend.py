@@ -94,7 +94,7 @@ class TaskBackend(BaseTaskBackend):  # type: ignore[misc]  # Django has no annot
             try:
                 self._send(message)
             except (errors.TopicNotFoundError, errors.InvalidDelayError):
-                with suppress(errors.NotAllowedError):  # the second send reports what is missing
+                with suppress(errors.NotAllowedError):  # the second send raises its own error
                     self._create_queue(message.queue_name)
                 self._send(message)
         signals.task_enqueued.send(type(self), task_result=result)
