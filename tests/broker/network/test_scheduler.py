@@ -8,6 +8,7 @@ import pytest
 from streambus_broker.network.scheduler import (
     HEAVY_ROUND_S,
     LIGHT_ROUND_S,
+    SHORT_STEP_S,
     TURN_S,
     FairScheduler,
     Flow,
@@ -93,12 +94,23 @@ def test_nothing_waits_below_saturation(loop):
 def test_a_flow_skips_its_turns_only_while_nothing_competes(loop):
     for flow in Flow(), Flow():
         loop.request(flow, 0.0001)
-        assert loop.scheduler.sole_flow is flow
+        assert not loop.scheduler.is_contended
     loop.flood(0.001)
-    assert loop.scheduler.sole_flow is None
+    assert loop.scheduler.is_contended
     loop.run(0.1)
     assert loop.request(flow, 0.0001)
-    assert loop.scheduler.sole_flow is None
+    assert loop.scheduler.is_contended
+
+
+@pytest.mark.parametrize(("cost_s", "steps"), [(0.0003, 4), (0.05, 1)])
+def test_steps_without_a_turn_are_bounded_in_an_iteration(loop, cost_s, steps):
+    for _ in range(steps):
+        assert not loop.scheduler.is_contended
+        loop.scheduler.count_step(flow := Flow(), cost_s)
+    assert loop.scheduler.is_contended
+    assert flow.take_used_s() == cost_s
+    assert (flow.turn_s < SHORT_STEP_S) == (steps > 1)
+    assert loop.request(Flow(), 0.0001)  # a light flow still runs at once
 
 
 def test_an_iteration_is_bounded_and_the_backlog_counts_as_saturation(loop):

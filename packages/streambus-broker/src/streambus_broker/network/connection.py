@@ -33,7 +33,7 @@ from streambus_broker.network.confirmations import Confirmations
 from streambus_broker.network.detection import is_kafka
 from streambus_broker.network.memory import SMALL_BYTES, Account
 from streambus_broker.network.receive_buffer import BACKLOG_REQUESTS_MIN, limit_receive_buffer
-from streambus_broker.network.scheduler import Flow
+from streambus_broker.network.scheduler import SHORT_STEP_S, Flow
 from streambus_broker.network.send_queue import SendQueue
 from streambus_broker.network.starting import refusal_to_send
 from streambus_protocol import (
@@ -295,11 +295,14 @@ class Connection(asyncio.Protocol):
                         self._coalesced += data
                         return
                     scheduler, flow = server.scheduler, self.flow
-                    if scheduler.sole_flow is flow and not self._coalesced:
-                        before_s = flow.used_s - scheduler.steady_s()
+                    if flow.turn_s < SHORT_STEP_S and not (
+                        scheduler.is_contended or flow.is_exempt or self._coalesced
+                    ):
+                        used_s, began_s = flow.used_s, scheduler.steady_s()
                         self._serve_single(route, correlation_id, data[_HEADER_BYTES:])
-                        flow.used_s = before_s + scheduler.steady_s()
+                        flow.used_s, took_s = used_s, scheduler.steady_s() - began_s
                         server.after_read()
+                        scheduler.count_step(flow, took_s)  # this includes any nested turn
                         return
                     if not self._coalesced and scheduler.begin(flow) is not None:
                         try:

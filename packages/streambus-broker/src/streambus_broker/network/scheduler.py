@@ -12,6 +12,8 @@ Rules:
 - Among light flows, those with short turns go first. This covers the start of a burst, and a
   crowd of connections that each use little time.
 - A flow runs at once if its class has time left and no queue. So nothing waits below saturation.
+- Without contention, a flow whose steps are short takes a single step without a turn, because
+  beginning one would add to its latency. Such steps count toward the light flows' time.
 - Exempt flows, which belong to other brokers, never queue.
 
 Time comes from an injected clock. Work takes no virtual time, so a simulation stays deterministic.
@@ -35,6 +37,7 @@ if TYPE_CHECKING:
 _ResultT = TypeVar("_ResultT")
 
 TURN_S = 0.002
+SHORT_STEP_S = TURN_S / 4
 LIGHT_ROUND_S = 0.005
 """The time of all light flows in a loop iteration; more after a long step of a heavy flow."""
 HEAVY_ROUND_S = 0.008
@@ -124,8 +127,7 @@ class FairScheduler:
 
     Attributes:
         after_turn: Called after each turn that had to wait.
-        sole_flow: The flow that began the last turn, while no other work competes. It may take
-            single steps without a turn, whose accounting would add a tenth to their latency.
+        is_contended: Whether a round is scheduled, because flows wait or have used half a turn.
         saturation: Runs while any flow waits for a turn, on the clock of ``steady_s``.
     """
 
@@ -137,7 +139,6 @@ class FairScheduler:
     ) -> None:
         self.steady_s = steady_s
         self.after_turn: Callable[[], None] = lambda: None
-        self.sole_flow: Flow | None = None
         self._loop = loop
         self._cpu_s = cpu_s
         self._cpu_mark_s = self._marked_at_s = 0.0
@@ -146,7 +147,7 @@ class FairScheduler:
         self._turns: list[tuple[Flow, _Class, float]] = []  # nested, each with its deadline
         self._paid_until_s = 0.0
         self._arrivals = count()
-        self._is_scheduled = False
+        self.is_contended = False
         self.saturation = WaitClock()
 
     @property
@@ -228,6 +229,12 @@ class FairScheduler:
             self._spend(self._light if flow.is_light else self._heavy, took_s)
             flow.pay(self._without_pauses(took_s) if flow.is_light else took_s, self.steady_s())
 
+    def count_step(self, flow: Flow, took_s: float) -> None:
+        """Count a step that ran without a turn. After a long one, the flow needs turns again."""
+        flow.used_s += took_s
+        flow.turn_s = took_s = took_s if took_s < TURN_S else TURN_S  # the rest may be a pause
+        self._spend(self._light, took_s)
+
     def charged(self, flow: Flow, work: Awaitable[_ResultT]) -> Awaitable[_ResultT]:
         """Wrap a task's work, so that a flow pays for the time that it runs."""
         return time_steps(work, self.steady_s, partial(self.charge, flow))
@@ -236,7 +243,6 @@ class FairScheduler:
         if now_s > self._marked_at_s + TURN_S / 2:  # the CPU clock needs a system call
             self._cpu_mark_s, self._marked_at_s = self._cpu_s(), now_s
         flow.turn_s /= 2
-        self.sole_flow = None if self._is_scheduled or flow.is_exempt else flow
         self._paid_until_s = now_s
         self._turns.append((flow, chosen, deadline_s))
 
@@ -275,8 +281,8 @@ class FairScheduler:
         self._schedule()
 
     def _schedule(self) -> None:
-        if not self._is_scheduled:
-            self._is_scheduled, self.sole_flow = True, None
+        if not self.is_contended:
+            self.is_contended = True
             self._loop.call_soon(self._run_round)
 
     def _run_round(self) -> None:
@@ -292,7 +298,7 @@ class FairScheduler:
                         break
                     self._serve_first(chosen)
         finally:  # a failing callback must not stop the other flows
-            self._is_scheduled = False
+            self.is_contended = False
             if not self.waiting_count:
                 self.saturation.update(self.steady_s(), is_waiting=False)
             if self.waiting_count or light.spent_s or heavy.spent_s:

@@ -173,7 +173,7 @@ class FetchApi:
             by_flow.setdefault(deferred.call.connection.flow, []).append((deferred, request))
         scheduler = self._node.server.scheduler
         for flow, fetches in by_flow.items():
-            if len(due) == 1 and scheduler.sole_flow is not None:
+            if len(due) == 1 and not scheduler.is_contended:
                 self._respond_late(fetches)  # no other work competes
             else:
                 scheduler.run(flow, partial(self._respond_late, fetches))

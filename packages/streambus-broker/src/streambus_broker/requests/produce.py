@@ -223,7 +223,7 @@ class ProduceApi:
             if node.backpressure.congested and node.backpressure.must_wait(leading):
                 return serve(connection, version, correlation_id, body)
             needs_sync = fast_path.acks == ACKS_ALL
-            if (needs_sync or server.scheduler.sole_flow is None or len(body) > _TINY_BYTES) and (
+            if (needs_sync or server.scheduler.is_contended or len(body) > _TINY_BYTES) and (
                 not node.write_admission.admits(connection.flow, len(body), needs_sync=needs_sync)
             ):
                 return serve(connection, version, correlation_id, body)
