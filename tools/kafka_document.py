@@ -106,9 +106,8 @@ Tests of share groups were left out. The counts include tests that need no broke
 | aiokafka 0.14 | 206 | 0 | 2 need TLS, 1 broker id 0, 1 a higher minimum session | none |
 | franz-go 1.22, `pkg/kgo` | 148 | 4 | none | none |
 
-The machine was overloaded, and one test of each suite passed only on a second attempt.
-Three tests that need `__consumer_offsets` ran separately. Apache Kafka 4.4 also fails some tests
-of the first three suites in this setup.
+One test of each suite passed only on a second attempt.
+Apache Kafka 4.4 also fails some tests of the first three suites in this setup.
 librdkafka's transaction test ran with one replica. Its admin test ends at the ACLs; three of its
 later parts fail too, because they use settings of brokers or groups.
 
