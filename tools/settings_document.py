@@ -27,10 +27,11 @@ Durations are in milliseconds and sizes in bytes, unless they have a
 TOPIC = """
 ## Topics
 
-Unset values come from the cluster: `streambus cluster settings -c default_<setting>=VALUE`. Some of
-these defaults are also broker settings. `schema_validation`, the throttled replicas and the import
-settings have no such default. The defaults of the two local limits need cluster level 8, and apply
-only to [new topics](../operations/tiered-storage.md#topics).
+Unset values come from the cluster: `streambus cluster settings -c default_<setting>=VALUE`.
+`schema_validation`, the throttled replicas and the import settings have no such default. The
+defaults of the two local limits apply only to [new topics](../operations/tiered-storage.md#topics).
+
+These defaults are also broker settings: {defaults}.
 """
 
 GROUP = """
@@ -57,27 +58,31 @@ KAFKA = """
 Kafka clients use Kafka's names and ranges, and read every value back as they set it. A change with
 an unknown name or an invalid value is refused whole. Deleting an unset setting succeeds.
 
-- *Stored only* marks the tuning of Kafka's files and threads. Native clients see such a value as
-  `kafka.NAME`.
+- Settings that tune Kafka's files and threads are *stored only*, and have no effect. Native clients
+  see such a value as `kafka.NAME`.
 - The broker settings that hold topic defaults, such as `log.retention.ms`, can be changed too;
   `min.insync.replicas` only for all brokers. Other broker settings are read-only.
 - While `max.message.bytes` is unset, Kafka producers have Kafka's limit of 1,048,588 bytes.
 - MirrorMaker 2 cannot copy a topic that has a refused value. Add the setting to its
-  `config.properties.exclude`.
-
-| resource | Kafka's name | in StreamBus |
-|---|---|---|"""
+  `config.properties.exclude`."""
 
 
-def _kafka_rows() -> list[str]:
-    rows = []
+def _kafka_tables() -> list[str]:
+    lines = []
     for scope, table in DEFINITIONS.items():
+        lines += ["", f"| Kafka's {scope} setting | in StreamBus |", "|---|---|"]
+        stored_only = []
         for each in table.values():
-            meaning = f"`{each.native}`" if each.native else each.effect or "stored only"
+            meaning = f"`{each.native}`" if each.native else each.effect
             if each.missing:
                 meaning = f"only `{each.default}`: StreamBus has no {each.missing}"
-            rows.append(f"| {scope} | `{each.name}` | {meaning} |")
-    return rows
+            if meaning:
+                lines.append(f"| `{each.name}` | {meaning} |")
+            else:
+                stored_only.append(f"`{each.name}`")
+        if stored_only:
+            lines.append(f"| {', '.join(stored_only)} | stored only |")
+    return lines
 
 
 def _range(facts: SettingSpec) -> str:
@@ -98,9 +103,11 @@ def _default(value: object) -> str:
     return f"`{value}`" if value else "empty"
 
 
-def _table(model: type) -> list[str]:
+def _table(model: type, omitted: tuple[str, ...] = ()) -> list[str]:
     lines = ["| setting | default | range | meaning |", "|---|---|---|---|"]
     for name, (_, default, facts) in settings_of(model).items():
+        if name in omitted:
+            continue
         meaning = facts.help.replace("|", "\\|")
         lines.append(f"| `{name}` | {_default(default)} | {_range(facts)} | {meaning} |")
     return lines
@@ -108,9 +115,13 @@ def _table(model: type) -> list[str]:
 
 def render() -> str:
     """The whole document."""
-    parts = [INTRODUCTION, *_table(BrokerConfig), TOPIC, *_table(TopicSettings)]
+    names = (f"default_{name}" for name in settings_of(TopicSettings))
+    defaults = tuple(name for name in names if name in settings_of(BrokerConfig))
+    parts = [INTRODUCTION, *_table(BrokerConfig, omitted=defaults)]
+    parts += [TOPIC.format(defaults=", ".join(f"`{name}`" for name in defaults))]
+    parts += _table(TopicSettings)
     parts += [GROUP, *_table(GroupSettings), RUN_TIME, *_table(BrokerSettings)]
-    parts += [KAFKA, *_kafka_rows()]
+    parts += [KAFKA, *_kafka_tables()]
     return "\n".join(parts) + "\n"
 
 

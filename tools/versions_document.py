@@ -77,18 +77,18 @@ def _releases() -> str:
 
 
 def _levels() -> list[str]:
-    lines = ["| level | adds |", "|---|---|"]
+    lines = []
     for level in range(2, commands.LEVEL_MAX + 1):
         added = [each.description for each in Feature if each.level == level]
         if keys := [f"`{key}`" for key, since in SETTING_LEVELS.items() if since == level]:
             added.append(f"[settings](settings.md): {', '.join(keys)}")
-        lines += [f"| {level} | {each} |" for each in added]
+        lines += [f"\nLevel {level} adds:\n", *(f"- {each}" for each in added)]
     return lines
 
 
 def render() -> str:
     """The whole document."""
-    lines = [INTRODUCTION + _releases(), IDENTIFICATION, "## Levels\n", *_levels()]
+    lines = [INTRODUCTION + _releases(), IDENTIFICATION, "## Levels", *_levels()]
     lines += ["\n## Formats on disk\n", "| format | version |", "|---|---|"]
     lines += [f"| {name} | {version} |" for name, version in FORMATS]
     lines += [

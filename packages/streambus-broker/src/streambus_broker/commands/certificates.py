@@ -31,7 +31,7 @@ DataDir = Annotated[
         "--data-dir",
         parser=options.path,
         metavar="FOLDER",
-        help="The local broker's directory. [the one that `serve` uses]",
+        help="The local broker's data directory. [the data_dir setting]",
     ),
 ]
 Config = Annotated[
