@@ -28,6 +28,7 @@ from bench.report import (
     ratio_at_least,
     ratio_at_most,
 )
+from bench.setups import same_interpreter
 from bench.workloads.clusters import Kafka, streambus
 from tests.releases.archive import installed
 
@@ -87,7 +88,9 @@ def main(arguments: list[str]) -> int:
     parser = argparse.ArgumentParser(prog="hatch run bench overload", description=__doc__)
     add = parser.add_argument
     add("--only", nargs="+", choices=_PARTS, default=_PARTS, help="parts to run")
-    add("--python", help=f"an interpreter with {RELEASE}; created by default")
+    add(
+        "--python", type=same_interpreter, help=f"an interpreter with {RELEASE}; created by default"
+    )
     add("--seconds", type=int, default=10, help="length of a measurement")
     add("--repeats", type=int, default=3, help="measurements of each system")
     add("--record", action="store_true", help="save the results")

@@ -22,6 +22,7 @@ from deltalake.exceptions import TableNotFoundError
 from bench.bench_connect import FILL, ORDERS
 from bench.client import servers
 from bench.report import Report, Sample, compare, ratio_at_least
+from bench.setups import same_interpreter
 from streambus_client import Admin, Consumer
 from streambus_client.errors import GroupNotFoundError, TopicNotFoundError
 from tests.support.postgres import Postgres
@@ -110,7 +111,9 @@ class _Pipeline:
 def main(arguments: list[str]) -> int:
     """Run the suite; returns an exit code."""
     parser = argparse.ArgumentParser(prog="hatch run bench pipeline", description=__doc__)
-    parser.add_argument("python", help="the interpreter of an installed earlier release")
+    parser.add_argument(
+        "python", type=same_interpreter, help="the interpreter of an installed earlier release"
+    )
     parser.add_argument("--repeats", type=int, default=3, help="turns of each release")
     parser.add_argument("--rows", type=int, default=100_000, help="changes in each turn")
     parser.add_argument("--partitions", type=int, default=3, help="partitions of the topic")

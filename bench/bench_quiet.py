@@ -11,6 +11,7 @@ from pathlib import Path
 from bench.quiet import backups, objects, reads
 from bench.quiet.site import RELEASE, THIS
 from bench.report import Report
+from bench.setups import same_interpreter
 from tests.releases.archive import installed
 
 RELEASE_COMMIT = "d3b8c102"
@@ -28,7 +29,9 @@ def main(arguments: list[str]) -> int:
     """Run the suite; returns an exit code."""
     parser = argparse.ArgumentParser(prog="hatch run bench quiet", description=__doc__)
     parser.add_argument("--only", nargs="+", choices=PARTS, default=PARTS, help="parts to run")
-    parser.add_argument("--python", help=f"an interpreter with {RELEASE}; created by default")
+    parser.add_argument(
+        "--python", type=same_interpreter, help=f"an interpreter with {RELEASE}; created by default"
+    )
     parser.add_argument("--repeats", type=int, default=2, help="rounds of each measurement")
     parser.add_argument("--record", action="store_true", help="save the results for the docs")
     parser.add_argument("--strict", action="store_true", help="exit 1 if a floor is missed")

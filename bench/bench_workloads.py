@@ -20,6 +20,7 @@ from rich.console import Console
 from rich.markdown import Markdown
 
 from bench.report import RESULTS, Report
+from bench.setups import describe_setup, split_by_setup
 from bench.workloads import results
 from bench.workloads.clusters import Kafka, streambus
 from bench.workloads.shapes import SHAPES, SYSTEMS, Shape, parse_shape
@@ -120,10 +121,10 @@ def _parse(arguments: list[str]) -> argparse.Namespace:
     add("--shapes", nargs="+", default=[], metavar="SHAPE", help="measure these at their own rate")
     add("--search", nargs="+", default=[], metavar="SHAPE", help="find their sustainable rate")
     add("--systems", nargs="+", choices=SYSTEMS, help="default: all; a search omits kafka-fsync")
-    add("--seconds", type=float, default=60, help="length of the measured window")
+    add("--seconds", type=float, default=20, help="length of the measured window")
     add("--lead-in", type=float, default=2, help="seconds of load before each window")
     add("--warm", type=float, default=80, help="seconds of load on a new Kafka cluster")
-    add("--rounds", type=int, default=1, help="repeats of each turn; the median is reported")
+    add("--rounds", type=int, default=3, help="repeats of each turn; the median is reported")
     add("--attempts", type=int, default=3, help="tries of a turn that is disturbed by CPU steal")
     add("--search-steps", type=int, default=5, help="rates tried in each search")
     add("--strict", action="store_true", help="exit 1 if a floor is missed")
@@ -173,7 +174,8 @@ def main(arguments: list[str]) -> int:
             report.rows = [row for key in rounds for row in results.as_rows(*key[:2], rounds[key])]
             rows = [row.as_json() for row in report.rows]
             if options.output:  # after every turn, so that an interrupted run keeps its figures
-                rows = json.loads(report.save(options.output).read_bytes())["rows"]
+                setups = split_by_setup(json.loads(report.save(options.output).read_bytes()))
+                rows = setups[describe_setup(report.machine)]["rows"]
     figures = results.from_rows(rows)
     Console(width=None if sys.stdout.isatty() else 140).print(Markdown(markdown(figures)))
     if failed:

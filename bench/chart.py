@@ -10,9 +10,10 @@ import math
 from typing import TYPE_CHECKING, Any, NamedTuple
 from xml.sax.saxutils import escape
 
+from bench.setups import describe_setup
 from bench.workloads.results import from_rows, offered_rate
-from bench.workloads.shapes import SHAPES, SYSTEMS
-from bench.workloads.tables import format_figure
+from bench.workloads.shapes import HEADLINE_SHAPES, SHAPES, SYSTEMS
+from bench.workloads.tables import describe_rounds, format_figure, format_range
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -28,8 +29,7 @@ _PARTS = {
 _COLOURS = dict(zip(SYSTEMS, ("#8795a5", "#4c78a8", "#d9a21b", "#e8590c"), strict=True))
 _DECADE, _THIN_ROW = 85, 12
 """The length of a factor of ten in latency, and the height of one system's row; in pixels."""
-_HEADLINE_SHAPES = ("service", "keyed", "replicated")
-_PANEL_WIDTH, _PANEL_HEIGHT, _AXIS, _TICKS = 370, 140, 260, 4
+_PANEL_WIDTH, _PANEL_HEIGHT, _AXIS, _TICKS = 370, 140, 168, 4
 _STYLE = """\
   <style>
     text { font: 500 13px system-ui, sans-serif; fill: #747c85 }
@@ -164,7 +164,7 @@ def headline(content: dict[str, Any]) -> str:
         for name, systems in shapes.items()
         for ours in systems.keys() & {"listener", "native"}
     )
-    preferred = dict.fromkeys([*_HEADLINE_SHAPES, *shapes])
+    preferred = dict.fromkeys([*HEADLINE_SHAPES, *shapes])
     others = [name for name in preferred if name in shapes and name != loss]
     title = "End-to-end latency, p99 in ms. Shorter is better."
     lines, y = _legend(title)
@@ -173,14 +173,20 @@ def headline(content: dict[str, Any]) -> str:
         lines += [
             f'  <g transform="translate({column * _PANEL_WIDTH} {y + row * _PANEL_HEIGHT})">',
             f'  <text class="title" y="30">{name}{" (the largest loss)" * (name == loss)}</text>',
-            *_panel(name, shapes[name]),
+            *_panel(name, shapes[name], content["rows"]),
             "  </g>",
         ]
     note = "StreamBus fsyncs; default Kafka does not. A bar with an arrow exceeds its axis."
-    return _render_svg(title, lines, y + 2 * _PANEL_HEIGHT + _GAP, note)
+    y += 2 * _PANEL_HEIGHT + _GAP
+    for text in (describe_setup(content["machine"]), describe_rounds(content)):
+        lines.append(_small_text(0, y, escape(text.replace("**", ""))))
+        y += 14
+    return _render_svg(title, lines, y, note)
 
 
-def _panel(name: str, systems: dict[str, dict[str, float]]) -> list[str]:
+def _panel(
+    name: str, systems: dict[str, dict[str, float]], rows: list[dict[str, Any]]
+) -> list[str]:
     """Draw one shape on a linear axis, which Kafka with fsync may exceed: it would hide losses."""
     shape = SHAPES[name]
     longest = max(each["p99"] for system, each in systems.items() if system != "kafka-fsync")
@@ -198,7 +204,7 @@ def _panel(name: str, systems: dict[str, dict[str, float]]) -> list[str]:
         figures, y = systems[system], 56 + 16 * index
         width = round(_AXIS * figures["p99"] / (step * _TICKS))
         width, tip = (_AXIS, 10) if width > _AXIS else (width, 0)
-        label = format_figure(figures, "p99")
+        label = format_figure(figures, "p99") + format_range(rows, name, system, "p99")
         if not offered_rate(name).met_by(figures["delivered"]):
             label += ", lags"
         lines += [

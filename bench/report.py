@@ -24,6 +24,7 @@ import os
 import platform
 import statistics
 import sys
+import sysconfig
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from pathlib import Path
@@ -31,6 +32,9 @@ from typing import TYPE_CHECKING, Any, Literal
 
 from rich.console import Console
 from rich.table import Table
+
+import streambus_protocol
+from bench.setups import describe_setup
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
@@ -244,6 +248,8 @@ def machine() -> dict[str, Any]:
     facts: dict[str, Any] = {
         "python": platform.python_version(),
         "implementation": platform.python_implementation(),
+        "optimised": _is_optimised(),
+        "accelerator": streambus_protocol.HAS_ACCELERATOR,
         "system": f"{platform.system()} {platform.release()}",
         "architecture": platform.machine(),
         "cpu": _cpu_model(),
@@ -257,6 +263,13 @@ def machine() -> dict[str, Any]:
         memory_bytes = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
         facts["memory_gib"] = round(memory_bytes / 2**30, 1)
     return facts
+
+
+def _is_optimised() -> bool:
+    """Whether the interpreter was built with profile-guided optimisation."""
+    # Debian optimises the executable, but its sysconfig describes the shared library's build.
+    is_debian = "deb_system" in sysconfig.get_scheme_names() and "d" not in sys.abiflags
+    return is_debian or "--enable-optimizations" in (sysconfig.get_config_var("CONFIG_ARGS") or "")
 
 
 def _cpu_model() -> str:
@@ -322,16 +335,13 @@ class Report:
         given = ", ".join(f"{name}={value}" for name, value in self.options.items())
         seed = "" if self.seed is None else f"; seed {self.seed}"
         load = facts.get("load_average_1_min", "?")
-        return (
-            f"medians; {facts['implementation']} {facts['python']}, {facts['cpu']}, "
-            f"{facts['cores']} cores, load {load} at the start; {given}{seed}"
-        )
+        return f"{describe_setup(facts)} Medians; load {load} at the start; {given}{seed}"
 
     def save(self, directory: Path = RESULTS) -> Path:
         """Write ``<suite>.json``, replacing the last run's file in one step.
 
         Rows that name their part replace the rows of the same part only. Other parts keep their
-        rows, with the time, machine and options of their own run.
+        rows, with the time, machine and options of their own run; `bench.setups` keeps them apart.
         """
         directory.mkdir(parents=True, exist_ok=True)
         path = directory / f"{self.suite}.json"

@@ -1,11 +1,12 @@
 """Copy the figures of ``bench/results`` into the docs: ``python -m bench.tables [SUITE ...]``.
 
-With suite names, print their complete results instead, with the targets that the docs omit.
+With suite names, print their complete results instead, with the targets and notes.
 
 ``<!-- table SUITE -->`` marks a table; ``<!-- table SUITE targets -->`` limits it to measurements
-that have a target. ``<!--= SUITE | WHAT | BASELINE | FIELD -->`` marks one figure. An empty
-BASELINE matches any row, and FIELD is ``figure``, ``baseline`` or ``ratio``. That mark must not
-begin a line, which Markdown would treat as HTML.
+that have a target, and ``<!-- table SUITE ranges -->`` adds the range of the rounds.
+``<!--= SUITE | WHAT | BASELINE | FIELD -->`` marks one figure. An empty BASELINE matches any row,
+and FIELD is ``figure``, ``baseline`` or ``ratio``. That mark must not begin a line, which Markdown
+would treat as HTML.
 """
 
 from __future__ import annotations
@@ -18,8 +19,9 @@ from typing import TYPE_CHECKING, Any
 from bench.capacity import render_calibration, render_plan
 from bench.chart import headline, kafka_comparison, throughput, workloads
 from bench.report import BENCH, PLOTS, RESULTS, format_number
-from bench.workloads.results import from_rows
-from bench.workloads.tables import markdown
+from bench.setups import describe_setup, split_by_setup
+from bench.workloads.shapes import HEADLINE_SHAPES
+from bench.workloads.tables import published
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -36,22 +38,18 @@ CHARTS = {
     PLOTS / "throughput.svg": ("client", throughput),
     PLOTS / "beside-kafka.svg": ("programs", kafka_comparison),
 }
-_OVERLOADED_LOAD_PER_CORE = 2
-"""A benchmark's own clients and servers stay below this load average."""
-_OVERLOADED = "† Measured on an overloaded machine: times, rates and their ratios are unreliable."
+_UNLIKE_BASELINES = {"connect": "JSON to ", "raft": ", 1 client"}
+"""These measurements have a baseline that does other work, so the docs omit the comparison."""
 _INLINE = re.compile(
     r"(<!--= (\w+) \| ([^|]+) \| ([^|]*?) ?\| (figure|baseline|ratio) -->).*?(<!--/-->)"
 )
-_MARKED = re.compile(r"(<!-- table (\w+)( targets)? -->\n).*?(<!-- end -->)", re.DOTALL)
+_MARKED = re.compile(r"(<!-- table (\w+)(?: (targets|ranges))? -->\n).*?(<!-- end -->)", re.DOTALL)
 _CAPACITY = re.compile(r"(\$ hatch run capacity ([^\n]*)\n).*?(?=```)", re.DOTALL)
 
 
 def fill_page(text: str) -> str:
     """Fill every table and figure of a page from the results; a suite without results says so."""
-    text = _MARKED.sub(
-        lambda match: f"{match[1]}{_summary(match[2], targets_only=bool(match[3]))}\n{match[4]}",
-        text,
-    )
+    text = _MARKED.sub(lambda match: f"{match[1]}{_summary(match[2], match[3])}\n{match[4]}", text)
     text = _CAPACITY.sub(lambda match: match[1] + render_plan(match[2].split()), text)
     return _INLINE.sub(
         lambda match: f"{match[1]}{_inline_figure(*match.groups()[1:5])}{match[6]}", text
@@ -74,72 +72,88 @@ def _inline_figure(suite: str, what: str, baseline: str, field: str) -> str:
 def chart(path: Path) -> str:
     """Draw one of `CHARTS` from the results."""
     suite, draw = CHARTS[path]
-    return draw(json.loads((RESULTS / f"{suite}.json").read_text(encoding="utf-8")))
+    return draw(_setups(suite)[0])
+
+
+def _setups(suite: str) -> list[dict[str, Any]]:
+    """Read a suite's results, split by setup. The first setup is the one that charts show."""
+
+    def weight(content: dict[str, Any]) -> tuple[int, int]:
+        shapes = [row["what"].partition(":")[0] for row in content["rows"]]
+        return sum(shape in HEADLINE_SHAPES for shape in shapes), len(shapes)
+
+    content = json.loads((RESULTS / f"{suite}.json").read_text(encoding="utf-8"))
+    return sorted(split_by_setup(content).values(), key=weight, reverse=True)
 
 
 def details(suite: str) -> str:
-    """Return every result of a suite, with the date, machine and options of each part."""
-    content = json.loads((RESULTS / f"{suite}.json").read_text(encoding="utf-8"))
-    runs = [
-        f"- {part}: {_describe_run(run)}"
-        for part, run in content.get("parts", {suite: content}).items()
-    ]
-    return "\n".join([*runs, "", _table(content["rows"], verdicts=True)])
+    """Return every result of a suite, with the date, load and options of each part."""
+    blocks = []
+    for content in _setups(suite):
+        parts = dict.fromkeys(row.get("part", suite) for row in content["rows"])
+        runs = content.get("parts", {})
+        blocks += [
+            describe_setup(content["machine"]),
+            "\n".join(f"- {part}: {_describe_run(runs.get(part, content))}" for part in parts),
+            _table(content["rows"], ranges=False),
+        ]
+    return "\n\n".join(blocks)
 
 
-def _summary(suite: str, *, targets_only: bool) -> str:
-    path = RESULTS / f"{suite}.json"
-    if not path.exists():
+def _summary(suite: str, style: str | None) -> str:
+    if not (RESULTS / f"{suite}.json").exists():
         return "Not measured yet."
-    content = json.loads(path.read_text(encoding="utf-8"))
-    loads: dict[str, set[float]] = {}
-    for run in content.get("parts", {"": content}).values():
-        loads.setdefault(_machine(run["machine"]), set()).add(run["machine"]["load_average_1_min"])
-    machines = [
-        f"{machine}, load {' to '.join(map(str, sorted({min(each), max(each)})))}."
-        for machine, each in loads.items()
-    ]
-    if suite == "workloads":  # four systems side by side, not a figure and its baseline
-        return "\n".join([*machines, "", markdown(from_rows(content["rows"]), verdicts=False)])
-    if suite == "capacity":
-        return "\n".join([*machines, "", render_calibration(content["rows"])])
-    targeted = {(row["what"], row["figure"]) for row in content["rows"] if row["target"]}
-    rows = [
-        {**row, "overloaded": _is_overloaded(content, row)}
-        for row in content["rows"]
+    blocks: list[str] = []
+    for content in _setups(suite):
+        if suite == "workloads":  # four systems side by side, not a figure and its baseline
+            table = published(content, resources=not blocks)
+        elif suite == "capacity":
+            table = render_calibration(content["rows"])
+        elif rows := _published_rows(suite, content["rows"], targets_only=style == "targets"):
+            table = _table(rows, ranges=style == "ranges")
+        else:
+            continue
+        blocks += [describe_setup(content["machine"]), table]
+    return "\n\n".join(blocks)
+
+
+def _published_rows(
+    suite: str, rows: list[dict[str, Any]], *, targets_only: bool
+) -> list[dict[str, Any]]:
+    """Return the rows for the docs, without targets, notes and unlike baselines."""
+    targeted = {(row["what"], row["figure"]) for row in rows if row["target"]}
+    shown = [
+        {**row, "target": None, "note": ""}
+        for row in rows
         if not targets_only or (row["what"], row["figure"]) in targeted
     ]
-    footnote = ["", _OVERLOADED] if any(row["overloaded"] for row in rows) else []
-    return "\n".join([*machines, "", _table(rows, verdicts=False), *footnote])
+    for row in shown:
+        if suite in _UNLIKE_BASELINES and _UNLIKE_BASELINES[suite] in row["what"]:
+            row.update(baseline_name="", ratio=None)
+    return shown
 
 
-def _is_overloaded(content: dict[str, Any], row: dict[str, Any]) -> bool:
-    """Whether other programs saturated the machine when the row's run began."""
-    machine = content.get("parts", {}).get(row.get("part"), content)["machine"]
-    return bool(machine["load_average_1_min"] > _OVERLOADED_LOAD_PER_CORE * machine["cores"])
-
-
-def _table(rows: list[dict[str, Any]], *, verdicts: bool) -> str:
-    """Return one line per measurement with all its baselines; ``verdicts`` adds the targets."""
+def _table(rows: list[dict[str, Any]], *, ranges: bool) -> str:
+    """Return one line per measurement with all its baselines."""
     measurements: dict[tuple[str, float], list[dict[str, Any]]] = {}
     for row in rows:
-        shown = row if verdicts else {**row, "target": None}
+        shown = row if ranges else {**row, "repeats": [], "baseline_repeats": []}
         measurements.setdefault((row["what"], row["figure"]), []).append(shown)
     head = ["| Measurement | Result | Compared with |", "|---|---:|---|"]
     return "\n".join([*head, *map(_line, measurements.values())])
 
 
-def _machine(machine: dict[str, Any]) -> str:
-    return "{cpu}, {cores} cores, {implementation} {python}".format_map(machine)
-
-
 def _describe_run(run: dict[str, Any]) -> str:
-    """When, where and how a run, or a part of one, was measured."""
-    machine = run["machine"]
+    """When and how a run, or a part of one, was measured."""
     options = ", ".join(f"{name} {value}" for name, value in run["options"].items())
-    load = machine.get("load_average_1_min", "?")
-    day = run["measured_at"][:10]
-    return f"Measured {day} on {_machine(machine)}, load {load} at the start; {options}."
+    load = run["machine"].get("load_average_1_min", "?")
+    return f"Measured {run['measured_at'][:10]}, load {load} at the start; {options}."
+
+
+def _with_range(value: float, repeats: list[float]) -> str:
+    if len(repeats) < 2:
+        return format_number(value)
+    return f"{format_number(value)} [{format_number(min(repeats))}–{format_number(max(repeats))}]"
 
 
 def _line(rows: list[dict[str, Any]]) -> str:
@@ -147,7 +161,7 @@ def _line(rows: list[dict[str, Any]]) -> str:
     notes = "; ".join(dict.fromkeys(row["note"] for row in rows if row["note"]))
     cells = (
         f"{first['what']} ({notes})" if notes else first["what"],
-        f"{format_number(first['figure'])} {first['unit']}" + " †" * first.get("overloaded", False),
+        f"{_with_range(first['figure'], first['repeats'])} {first['unit']}",
         "; ".join(filter(None, map(_comparison, rows))),
     )
     return "| " + " | ".join(cell.replace("|", "\\|") for cell in cells) + " |"
@@ -156,7 +170,7 @@ def _line(rows: list[dict[str, Any]]) -> str:
 def _comparison(row: dict[str, Any]) -> str:
     words = []
     if row["baseline_name"]:
-        words.append(f"{row['baseline_name']} {format_number(row['baseline'])}")
+        words += [row["baseline_name"], _with_range(row["baseline"], row["baseline_repeats"])]
     if row["ratio"] is not None:
         words.append(f"({float(format(row['ratio'], '.3g')):,g}×)")
     if row["target"]:

@@ -7,6 +7,7 @@ one system is measured again.
 from __future__ import annotations
 
 import math
+from statistics import median
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from bench.report import (
@@ -103,12 +104,14 @@ def as_rows(shape: str, system: str, rounds: list[dict[str, float]]) -> Iterator
         yield Row(what, sample.median, UNITS[metric], sample=sample, part=part)
 
 
-def from_rows(rows: Iterable[dict[str, Any]]) -> Figures:
-    """Index stored rows, in the order of `SHAPES` and `SYSTEMS`."""
+def from_rows(
+    rows: Iterable[dict[str, Any]], pick: Callable[[list[float]], float] = median
+) -> Figures:
+    """Index stored rows, in the order of `SHAPES` and `SYSTEMS`; ``pick`` combines the rounds."""
     found: Figures = {name: {} for name in SHAPES}
     for row in rows:
         shape, system, metric = row["what"].split(": ")
-        found.setdefault(shape, {}).setdefault(system, {})[metric] = row["figure"]
+        found.setdefault(shape, {}).setdefault(system, {})[metric] = pick(row["repeats"])
     return {
         shape: {name: systems[name] for name in SYSTEMS if name in systems}
         for shape, systems in found.items()

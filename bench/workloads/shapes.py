@@ -42,6 +42,8 @@ SHAPES = {
     "tls": Shape(1, 12, 4, 2, 2_000, 500, "tls"),
     "java": Shape(1, 12, 4, 2, 2_000, 500, "java"),
 }
+HEADLINE_SHAPES = ("service", "keyed", "replicated")
+"""The README's chart shows these, and the shape with the largest loss."""
 SYSTEMS = {
     "kafka": "Kafka",
     "kafka-fsync": "Kafka with fsync",

@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import argparse
 import json
 import re
+import sys
 from typing import TYPE_CHECKING
 from xml.etree import ElementTree as ET
 
 import pytest
 
-from bench.report import RESULTS, Report, Row
+from bench.report import RESULTS, Report, Row, Sample
+from bench.setups import same_interpreter
 from bench.tables import CHARTS, PAGES, RESULT_PAGES, chart, details, fill_page
 from tests.repository.conftest import ROOT
 
@@ -34,20 +37,40 @@ def test_details_keep_every_row_and_missed_target() -> None:
 
 @pytest.mark.parametrize("page", RESULT_PAGES, ids=lambda page: page.name)
 def test_pages_have_no_scorecard(page):
-    scorecard = r"[✓✗]|\b(?:meets|misses)\W+[≤≥]|\d+ (?:floors|goals)"
+    scorecard = r"[✓✗]|\b(?:meets|misses)\W+[≤≥]|\d+ floors|\bgoals?\b"
     assert not re.findall(scorecard, page.read_text(encoding="utf-8"))
 
 
-def test_only_rows_from_an_overloaded_run_are_marked(tmp_path, monkeypatch):
-    for part, load in (("quiet", 1.5), ("busy", 15)):
-        report = Report("sample", rows=[Row(part, 1, "ms", part=part)])
-        report.machine.update(cores=2, load_average_1_min=load)
+@pytest.mark.parametrize(
+    ("change", "caption"),
+    [
+        ({"cpu": "Other CPU"}, "Other CPU"),
+        ({"cores": 64}, "64 cores"),
+        ({"python": "3.99.0"}, "3.99.0"),
+        ({"optimised": False}, "not optimised"),
+        ({"accelerator": False}, "accelerator off"),
+        ({"load_average_1_min": 15}, "overloaded"),
+    ],
+)
+def test_a_table_shows_one_setup(change, caption, tmp_path, monkeypatch):
+    usual = {"cores": 2, "optimised": True, "accelerator": True, "load_average_1_min": 1}
+    for part, facts in (("a", {}), ("b", change), ("c", {"load_average_1_min": 2})):
+        report = Report("sample", rows=[Row(part, 2, "ms", sample=Sample((2, 9, 1)), part=part)])
+        report.machine.update(usual | facts)
         report.save(tmp_path)
     monkeypatch.setattr("bench.tables.RESULTS", tmp_path)
-    table = fill_page("<!-- table sample -->\n<!-- end -->")
-    assert "| quiet | 1 ms |" in table
-    assert "| busy | 1 ms † |" in table
-    assert "\n† Measured on an overloaded machine" in table
+    blocks = fill_page("<!-- table sample ranges -->\n<!-- end -->").split("\n\n")
+    assert [caption in block for block in blocks] == [False, False, True, False]
+    parts = [re.findall(r"(\w) \| 2 \[1–9\] ms", table) for table in blocks[1::2]]
+    assert parts == [["a", "c"], ["b"]]
+
+
+def test_a_baseline_on_another_interpreter_is_refused(monkeypatch):
+    assert same_interpreter(sys.executable) == sys.executable
+    with monkeypatch.context() as patch:
+        patch.setattr(sys, "version", "another build")
+        with pytest.raises(argparse.ArgumentTypeError, match="same interpreter"):
+            same_interpreter(sys.executable)
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))

@@ -7,9 +7,18 @@ import json
 import pytest
 
 from bench.chart import headline, workloads
-from bench.report import BENCH, Report
+from bench.report import BENCH, PLOTS, RESULTS, Report
+from bench.tables import chart, fill_page
 from bench.workloads.clients import Schedule
-from bench.workloads.results import as_rows, check_targets, delivery, from_rows, sustainable_rate
+from bench.workloads.results import (
+    P99_MS_MAX,
+    SUSTAINABLE,
+    as_rows,
+    check_targets,
+    delivery,
+    from_rows,
+    sustainable_rate,
+)
 from bench.workloads.shapes import SHAPES, Shape, parse_shape
 from bench.workloads.tables import markdown
 
@@ -66,9 +75,37 @@ def test_the_readme_chart_has_four_shapes_with_the_largest_loss(loss, tmp_path):
     for shape in SHAPES:
         rows += as_rows(shape, "kafka", [TURN])
         rows += as_rows(shape, "native", [TURN | {"p99": 900} if shape == loss else TURN])
-    drawn = headline(json.loads(Report("workloads", rows=rows).save(tmp_path).read_bytes()))
+    report = Report("workloads", options={"seconds": 5}, rows=rows)
+    drawn = headline(json.loads(report.save(tmp_path).read_bytes()))
     assert f">{loss} (the largest loss)<" in drawn
     assert sum(f">{shape}<" in drawn for shape in SHAPES) == 3
+
+
+def test_the_headline_has_ranges_and_one_machine(tmp_path, monkeypatch):
+    rounds = [TURN | {"p99": 12}, TURN | {"p99": 4000, "overdue": 1}, TURN]
+    for cpu, shapes in (("First CPU", ["service"]), ("Second CPU", ["wide", "tls"])):
+        report = Report("workloads", options={"seconds": 5})
+        report.machine["cpu"] = cpu
+        for shape in shapes:
+            report.add(*as_rows(shape, "kafka", rounds), *as_rows(shape, "native", rounds))
+        report.save(tmp_path)
+    monkeypatch.setattr("bench.tables.RESULTS", tmp_path)
+    first, second = fill_page("<!-- table workloads -->\n<!-- end -->").split("Second CPU")
+    assert "| wide |" in second
+    for text in (first, chart(PLOTS / "headline.svg")):
+        assert "First CPU" in text
+        assert "3 rounds of 5 s" in text
+        assert "12 [10–≥4,000]" in text
+        assert "wide" not in text
+
+
+def test_no_published_latency_contradicts_a_sustainable_rate():
+    rows = json.loads((RESULTS / "workloads.json").read_bytes())["rows"]
+    for shape, systems in from_rows(rows).items():
+        for system, figures in systems.items():
+            if SUSTAINABLE in figures and figures.get("p99", P99_MS_MAX) < P99_MS_MAX:
+                # The search has a resolution of 19%.
+                assert figures[SUSTAINABLE] * 1.2 >= parse_shape(shape).rate, (shape, system)
 
 
 def test_custom_shape_is_parsed():
