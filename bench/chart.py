@@ -29,7 +29,7 @@ _PARTS = {
 _COLOURS = dict(zip(SYSTEMS, ("#8795a5", "#4c78a8", "#d9a21b", "#e8590c"), strict=True))
 _DECADE, _THIN_ROW = 85, 12
 """The length of a factor of ten in latency, and the height of one system's row; in pixels."""
-_PANEL_WIDTH, _PANEL_HEIGHT, _AXIS, _TICKS = 370, 140, 168, 4
+_PANEL_WIDTH, _PANEL_HEIGHT, _AXIS, _TICKS = 360, 140, 168, 4
 _STYLE = """\
   <style>
     text { font: 500 13px system-ui, sans-serif; fill: #747c85 }

@@ -122,7 +122,7 @@ def _published_rows(
 ) -> list[dict[str, Any]]:
     """Return the rows for the docs, without targets, notes and unlike baselines."""
     targeted = {(row["what"], row["figure"]) for row in rows if row["target"]}
-    shown = [
+    shown: list[dict[str, Any]] = [
         {**row, "target": None, "note": ""}
         for row in rows
         if not targets_only or (row["what"], row["figure"]) in targeted
