@@ -9,6 +9,7 @@ from __future__ import annotations
 import json
 import os
 import shutil
+import signal
 import subprocess
 import sys
 import time
@@ -76,6 +77,19 @@ def clean_commit() -> str | None:
     return subprocess.check_output(["git", "rev-parse", "HEAD"], text=True).strip()
 
 
+def run_bash(command: str, variables: dict[str, str]) -> int:
+    """Return a command's exit status. Ctrl-C reaches it too, and is raised once it has ended."""
+    received: list[int] = []
+    previous = signal.signal(signal.SIGINT, lambda number, _: received.append(number))
+    try:
+        status = subprocess.call(["bash", "-euc", command], env=variables)
+    finally:
+        signal.signal(signal.SIGINT, previous)
+    if received:
+        raise KeyboardInterrupt
+    return status
+
+
 def run_step(step: str, command: str, commit: str | None, folder: Path) -> Attempt:
     """Run a step. It passes only if the working tree is still that commit afterwards."""
     print(f"\n== {step}", flush=True)
@@ -83,7 +97,7 @@ def run_step(step: str, command: str, commit: str | None, folder: Path) -> Attem
     junit.unlink(missing_ok=True)
     variables = os.environ | {"REPORTS": str(folder), "JUNIT": f"--junitxml={junit}"}
     started = time.monotonic()
-    if subprocess.run(["bash", "-euc", command], env=variables, check=False).returncode:
+    if run_bash(command, variables):
         result = "FAILED"
     else:
         result = PASSED if clean_commit() == commit else "INVALID: the working tree changed"

@@ -1,10 +1,13 @@
 """The release gate resumes on the same commit, and only there."""
 
+import os
 import subprocess
+import sys
 from pathlib import Path
 
 import pytest
 
+from tests.repository.conftest import ROOT
 from tools.release_gate import STEPS, clean_commit, main
 
 COMMIT = "git -c user.name=a -c user.email=a@example.com commit -q --no-gpg-sign --allow-empty -m a"
@@ -42,7 +45,18 @@ def test_a_second_run_repeats_only_the_failed_step_and_reports_both_attempts():
 
 
 def test_an_interrupted_run_reports_and_resumes():
-    assert gate(b="kill -INT $PPID") == (130, "a")
+    """The gate has its own process, because another thread of this one could delay the signal."""
+    steps = THREE | {"b": "kill -INT $PPID; sleep 0.4; echo cleanup >>build/ran"}
+    program = f"from tools.release_gate import main; raise SystemExit(main([], {steps}))"
+    ended = subprocess.run(
+        [sys.executable, "-Werror::ResourceWarning", "-c", program],
+        env=os.environ | {"PYTHONPATH": str(ROOT)},
+        capture_output=True,
+        check=False,
+    )
+    assert ended.returncode == 130, ended
+    assert b"ResourceWarning" not in ended.stderr
+    assert Path("build/ran").read_text().split() == ["a", "cleanup"]
     assert report().count("not run") == 2
     assert gate() == (0, "bc")
 
