@@ -93,6 +93,7 @@ together() { # together FUNCTION OTHER: run the steps of both at once; OTHER's o
 finish() {
     if ((${#failed[@]})); then
         say "failed: ${failed[*]}"
+        cat "${FAILED_TESTS_FILE:-/dev/null}"
         exit 1
     fi
     say "all passed in $SECONDS s"

@@ -38,6 +38,7 @@ TESTS = Path(__file__).parent
 SLOW = {TESTS / name for name in (TESTS / "slow.txt").read_text(encoding="utf-8").split()}
 assert all(path.exists() for path in SLOW), "tests/slow.txt lists a missing file"
 STDERR, TIMEOUT_S = pytest.StashKey[int](), pytest.StashKey[float]()
+FAILURES_FILE = os.environ.pop("FAILED_TESTS_FILE", None)  # workers and nested runs must not write
 
 
 def pytest_addoption(parser):
@@ -77,6 +78,18 @@ def pytest_configure(config) -> None:
     config.stash[STDERR] = os.dup(2)  # not captured now
     if signal.getsignal(signal.SIGINT) == signal.SIG_IGN:
         signal.signal(signal.SIGINT, signal.default_int_handler)
+
+
+def pytest_terminal_summary(terminalreporter):
+    """List each failure with its error's first and last line, for the end of ``.ci/run``."""
+    if FAILURES_FILE is None:
+        return
+    with open(FAILURES_FILE, "a", encoding="utf-8", errors="replace") as file:
+        for report in terminalreporter.getreports("failed") + terminalreporter.getreports("error"):
+            error = str(getattr(report.longrepr, "reprcrash", None) or report.longrepr)
+            lines = error.partition("Enable tracemalloc")[0].strip().splitlines()
+            shown = (line[:400] for line in lines[:1] + lines[1:][-1:])
+            print(report.nodeid, *shown, sep="\n    ", file=file)
 
 
 def precompile_share(config):
