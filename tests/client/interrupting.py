@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import streambus_client
+from tests.support.garbage import collector_paused
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -69,6 +70,7 @@ def _calls(node: ast.AST) -> bool:
     return any(isinstance(each, kinds) for each in ast.walk(node))
 
 
+@collector_paused()
 def interrupted(
     call: Callable[[], object], step: int, handler: Callable[[], object] | None = None
 ) -> str | None:
@@ -114,6 +116,7 @@ def interrupted(
     return place[0] if place else None
 
 
+@collector_paused()
 def signalled(
     call: Callable[[], object],
     step: int,
