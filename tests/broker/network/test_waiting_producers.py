@@ -16,7 +16,7 @@ from streambus_protocol.kafka.messages.api_versions import ApiVersionsRequest
 from streambus_storage import LSMTree
 from tests.broker.raw import RawClient
 from tests.support.kafka_client import KafkaClient
-from tests.support.waiting import wait_until
+from tests.support.waiting import run_in_loop, wait_until
 
 LARGE = bytes(150_000)  # more than the allowance of a connection
 
@@ -73,6 +73,9 @@ def test_requests_are_dropped_only_if_their_producer_will_resend_them(
             node.server.tick += 1
             await node.server._sweep(node.server.tick)
 
+    async def has_finished():  # in the loop, since a request leaves the budget before its append
+        return not connections and not node.server.held_bytes
+
     wait_until(lambda: not connections)
     with ExitStack() as stack:
         client = stack.enter_context(connect(running.address))
@@ -80,7 +83,7 @@ def test_requests_are_dropped_only_if_their_producer_will_resend_them(
         client.receive()
         before = log.next_offset
         asyncio.run_coroutine_threadsafe(give_up(), node.loop).result()
-    wait_until(lambda: not connections and not node.server.held_bytes)
+    wait_until(lambda: run_in_loop(node.loop, has_finished()))
     assert log.next_offset - before == (0 if acks else 2)
 
 
