@@ -1,5 +1,7 @@
 """The queue consumer's state machine, given responses that a broker rarely sends."""
 
+import itertools
+from contextlib import suppress
 from random import Random
 
 import pytest
@@ -17,6 +19,7 @@ from streambus_protocol import (
     QueuePartition,
     encode_batch,
 )
+from tests.client.interrupting import Interruption, signalled
 
 BATCH = encode_batch([b"value"] * 10, base_timestamp_ms=0)
 
@@ -60,6 +63,25 @@ def test_acknowledgements_are_merged_and_do_not_delay_the_next_fetch():
     assert [(ack.start, ack.stop) for ack in member.acknowledgements()] == [(1, 4), (6, 9)]
     member.core.plan(0)
     assert member.leader.fetch is not None
+
+
+def test_an_interrupted_commit_that_is_resent_accepts_no_record_in_between():
+    def interrupt():
+        raise Interruption
+
+    for step in itertools.count(1):
+        member, is_complete = Member(), False
+        member.receive((0, 4, 1))
+        ledger = member.core.ledger
+        for record in member.core.poll(4, 0).records[::3]:
+            ledger.acknowledge(record, ACCEPT, None)
+        with suppress(Interruption):
+            is_complete = not signalled(member.acknowledgements, step, interrupt, lambda _: True)
+        member.core.fetcher.on_disconnect(member.leader, ConnectionLostError("b", "reset"), 0)
+        [delivery] = ledger.unsent
+        assert [ack[2:4] for ack in delivery.acknowledgements()] == [(0, 1), (3, 4)], step
+        if is_complete:
+            break
 
 
 def test_a_corrupt_batch_is_rejected():

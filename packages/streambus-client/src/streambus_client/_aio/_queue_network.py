@@ -159,7 +159,7 @@ class QueueNetwork:
             for leader in fetcher.doubtful(now):
                 self._tasks.ensure_running(leader.address, self._try_other_connection, leader)
             self._is_woken = False
-            for notify, holds in list(self.waiters.items()):
+            for notify, holds in self.waiters.copy().items():  # callers change it without the lock
                 if holds():
                     notify()
         if due_at is None:

@@ -228,7 +228,7 @@ class Delivery:
 
 
 def _ranges(offsets: Iterable[int]) -> Iterator[tuple[int, int]]:
-    ordered, first = sorted(offsets), 0
+    ordered, first = sorted(set(offsets)), 0  # a resend after an interrupted flush repeats offsets
     if ordered and ordered[-1] - ordered[0] == len(ordered) - 1:
         yield ordered[0], ordered[-1] + 1
         return
