@@ -120,6 +120,20 @@ def test_statuses_are_configurable(sink, endpoint):
     assert ["status 500" in each.problem for each in plugin.check([])] == [True]
 
 
+def test_remedies_of_check_give_a_signed_delivery(sink, endpoint):
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        plugin = sink(url=f"http://127.0.0.1:{closed.getsockname()[1]}", invalid_statuses=[500])
+        unsigned, status, address = (each.remedy for each in plugin.check([]))
+    assert "set attempts" in status
+    assert "correct url" in address
+    assert "whsec_$(openssl rand -base64 32)" in unsigned
+    plugin = sink(secret=NEW, attempts=3, dead_letters="dead")
+    assert not list(plugin.check([]))
+    plugin.handle(RECORD)
+    assert [Webhook(NEW).verify(x.body, x.headers) for x in endpoint.requests] == [{"name": "Zoë"}]
+
+
 def test_retry_after_is_seconds_or_a_date(sink, endpoint):
     def wait_s(header):
         endpoint.respond = lambda _: (429, {"Retry-After": header}, b"")

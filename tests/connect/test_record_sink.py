@@ -158,6 +158,16 @@ def test_attempts_do_not_drain_a_backlog_in_an_outage(pipeline, endpoint, start,
     assert sorted(pipeline.values("dead", lost)) == numbers(lost)
 
 
+def test_listed_status_skips_more_records_than_attempts_do(pipeline, endpoint, start):
+    endpoint.respond = lambda request: 200 if request.body == b"11" else 409
+    pipeline.produce("t", numbers(12))
+    running = start(dead_letters="dead", attempts=1)
+    running.wait(lambda: [x for x in running.status.tables if "invalid_statuses" in x.remedy])
+    running.stop()
+    start(dead_letters="dead", invalid_statuses=[409]).wait(endpoint.accepted)
+    assert (endpoint.accepted(), set(pipeline.values("dead", 11))) == ([b"11"], set(numbers(11)))
+
+
 def test_running_sink_commits_up_to_its_refused_record(pipeline, endpoint, start):
     endpoint.respond = lambda request: 500 if request.body == b"2" else 200
     pipeline.produce("t", numbers(5))

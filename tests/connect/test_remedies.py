@@ -1,6 +1,8 @@
 """Follows the ``remedy`` of a failed task, and checks that no readable record is lost."""
 
 import json
+import socket
+from types import SimpleNamespace
 
 import pytest
 
@@ -9,6 +11,7 @@ from streambus_connect._commands.output import command_arguments
 from streambus_connect._runtime.checkpoints import checkpoint_topic
 from tests.connect.commands import paste, rows
 from tests.connect.events import SINK, SOURCE, Events, numbers
+from tests.connect.lake.lakes import Lake
 from tests.support.waiting import wait_until
 
 
@@ -123,3 +126,33 @@ def test_source_without_a_position_adopts_its_slot_with_the_unread_changes(pipel
     paste(finding["remedy"], "--yes")
     pipeline.start(file)
     assert [json.loads(x)["op"] for x in pipeline.values("in.public.t", 3) if x] == ["r", "d"]
+
+
+def test_sink_continues_after_an_unknown_coverage_entry_is_deleted(pipeline):
+    events, topic = Events(pipeline.folder), checkpoint_topic("out")
+    pipeline.produce("t", [b"0"])
+    file = pipeline.sink(type=SINK, path=events.path, topics=["t"])
+    (running := pipeline.start(file)).wait_for_records(1)
+    running.stop()
+    pipeline.produce(topic, [b'{"version": 2}'], [b"coverage/t/0"])
+    pipeline.produce("t", [b"1"])
+    assert remedy_of(pipeline, file, pipeline.start(file)).endswith("delete that topic")
+    pipeline.admin.delete_topic(topic)
+    pipeline.start(file).wait_for_records(1)
+    assert events.values() == numbers(2)
+
+
+def test_remedies_of_check_lead_to_the_brokers_a_topic_and_dead_letters(pipeline):
+    lake = Lake(pipeline.folder, "jsonl")
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        nowhere = SimpleNamespace(address=f"127.0.0.1:{closed.getsockname()[1]}")
+        [brokers] = rows(nowhere, "check", lake.file, "--timeout", 0.1, code=8)
+    assert "--brokers" in brokers["remedy"]
+    [topic] = rows(pipeline, "check", lake.file)
+    paste(topic["remedy"])
+    pipeline.producer.submit_many("t", [b"{", b'{"id": 1}'], partition=0).result()
+    [invalid] = rows(pipeline, "check", lake.file)
+    lake.file.write_text(lake.file.read_text() + invalid["remedy"].partition(" set ")[2])
+    pipeline.start(lake.file).wait_for_records(1)
+    assert (lake.rows(), pipeline.values("out.dead", 1)) == ([{"id": 1}], [b"{"])

@@ -121,6 +121,9 @@ def test_reset_repairs_a_position_in_the_future():
         source.reset(schedule.position, Reset("earliest"))
     with pytest.raises(ConfigError, match="upgrade"):
         source.open(schedule.position | {"version": 2})
+    with time_machine.travel(datetime.fromisoformat("2026-01-01T00:30Z").timestamp()):
+        schedule.position = source.reset(schedule.position, Reset("latest"))
+    assert schedule.at("2026-01-01T01:00Z") == ["01:00:00+00:00"]
 
 
 def test_changed_expression_is_not_retroactive():
@@ -159,6 +162,7 @@ def test_queue_worker_gets_each_tick_once_despite_a_kill(pipeline):
     ("cron", "warnings", "second"),
     [
         ("*/90 * * * *", 1, "01-01T02:00"),
+        ("30 1,4,7,10,13,16,19,22 * * *", 0, "01-01T04:30"),
         ("0 0 */36 * * *", 1, "01-03T00:00"),
         ("0 9 1-7 * MON", 1, "01-02T09:00"),
         ("0 9 * * MON#1", 0, "02-02T09:00"),

@@ -28,7 +28,7 @@ import pytest
 
 from streambus_connect import Context, Limits, Reset
 from streambus_connect._tail.source import TailSettings, TailSource
-from streambus_connect.errors import ConfigError, FatalError, GapError
+from streambus_connect.errors import ConfigError, FatalError, GapError, OutageError
 from tests.connect.commands import connect
 from tests.connect.postgres.test_rollback import former  # noqa: F401 - a fixture
 from tests.support.waiting import wait_until
@@ -169,6 +169,9 @@ def test_truncated_file_restarts(tail, pause, line):
     LOG.write_bytes(line + b"\n")
     assert tail.lines() == [line]
     assert tail.warned("copytruncate")
+    append(b"last\n")
+    rotate()
+    assert tail.lines() == [b"last"]
 
 
 @pytest.mark.parametrize("count", [1, 3])
@@ -687,6 +690,25 @@ def test_unreadable_files_wait_and_do_not_stop_others(tail):
     assert tail.states() == []
 
 
+def test_reset_skips_a_file_once_it_is_readable(tail):
+    append(b"1\n")
+    LOG.chmod(0)
+
+    def reset():
+        drop_capabilities()
+        with pytest.raises(OutageError, match="connect check"):
+            tail.create().reset(None, Reset("latest"))
+        assert "permission denied" in str(list(tail.create().check(None)))
+        LOG.chmod(0o600)
+        return tail.create().reset(None, Reset("latest"))
+
+    with ThreadPoolExecutor(1) as thread:
+        tail.position = thread.submit(reset).result(60)
+    tail.stop()
+    append(b"2\n")
+    assert tail.lines() == [b"2"]
+
+
 def drop_capabilities():
     """Make file modes apply to this thread, even for root."""
     if os.geteuid() == 0:
@@ -732,6 +754,9 @@ def test_position_of_another_host_needs_its_files(tail):
         tail.create().open(tail.position | {"host": "web2"})
     with pytest.raises(FatalError, match="newer release"):
         tail.create().open({"version": 2})
+    tail.position = tail.create().reset(tail.position | {"host": "web2"}, Reset("earliest"))
+    tail.stop()
+    assert tail.lines() == [b"other content"]
 
 
 @pytest.mark.parametrize(("action", "expected"), [("earliest", [b"1", b"23"]), ("latest", [b"23"])])
@@ -762,6 +787,9 @@ def test_wrong_filestream_offset_is_refused(tail, name, offset, error):
     append(b"1\n", name)
     with pytest.raises(error, match="initial_position"):
         tail.create().open({"filestream": {"filename": name, "position": offset}})
+    tail.stop()
+    tail.paths = (name,)
+    assert tail.lines() == [b"1"]
 
 
 @pytest.mark.parametrize(("written", "resumed"), [(6, 6), (5, 3)])
@@ -781,6 +809,34 @@ def test_check_warns_of_what_will_not_be_read(tail):
     pattern, line = tail.create().check(None)
     assert "typo" in pattern.problem
     assert "CRLF" in line.remedy
+
+
+@pytest.mark.parametrize(
+    ("remedy", "content"),
+    [("check paths", None), ("LF or CRLF", b"1\r2\r"), ("plain UTF-8", "1\n2\n".encode("utf-16"))],
+)
+def test_corrected_file_is_read_whole(tail, pause, remedy, content):
+    if content:
+        append(content)
+    assert [remedy in each.remedy for each in tail.create().check(None)] == [True]
+    tail.stop()
+    assert tail.lines() == []
+    pause()
+    append(b"1\n2\n", ".part")
+    Path(".part").rename(LOG)
+    assert tail.lines() == [b"1", b"2"]
+
+
+def test_lines_of_a_moved_file_arrive_once_its_folder_is_listed(tail):
+    append(b"1\n")
+    tail.read()
+    tail.stop()
+    append(b"2\n")
+    list(Rotator(name="../archive/app.log.%d").steps())
+    assert (tail.lines(), tail.warned("rotated_folders")) == ([], True)
+    tail.stop()
+    tail.settings = {"rotated_folders": ("../archive",)}
+    assert (tail.lines(), tail.states()) == ([b"2"], [])
 
 
 @pytest.mark.parametrize("seed", range(20))
@@ -922,6 +978,10 @@ def test_multiline_size_limit_drops_nothing(tail):
     found = [each.error or each.value for each in tail.read() + tail.read()]
     assert found == [b"#\n1\n2", b"3", long, b"#", "the line has 16 MiB or more", b"#\n4"]
     assert tail.warned("split")
+    tail.stop()
+    tail.settings = JOINED
+    append(b"1\n2\n3\n#\n")
+    assert tail.lines() == [b"#\n1\n2\n3"]
 
 
 def test_multiline_records_cross_chunks_of_a_compressed_rotation(tail):

@@ -140,6 +140,9 @@ def test_bytes_in_a_partition_column_are_refused(lake):
     DeltaTable.create(lake.root / "t", schema, partition_by="p")
     with pytest.raises(FatalError, match="partition column p"):
         apply(lake, ("c", {"id": 0, "p": "YWI="}))
+    DeltaTable.create(lake.root / "t", schema, partition_by="id", mode="overwrite")
+    apply(lake, ("c", {"id": 0, "p": "YWI="}))
+    assert lake.rows() == [{"id": 0, "p": b"ab"}]
 
 
 @pytest.mark.parametrize("exists", [False, True])

@@ -131,6 +131,10 @@ def test_paused_writer_publishes_nothing(tmp_path, commits):
 def test_unreadable_state_stops_the_sink(tmp_path, content):
     lake = Lake(tmp_path, "jsonl")
     lake.write({})
-    lake.files(STATE)[0].write_bytes(content)
+    saved = (state := lake.files(STATE)[0]).read_bytes()
+    state.write_bytes(content)
     with pytest.raises(FatalError, match="damaged or from a later release"):
         lake.write({})
+    state.write_bytes(saved)
+    lake.write({"id": 1})
+    assert lake.rows() == [{}, {"id": 1}]

@@ -104,6 +104,9 @@ def test_existing_table_keeps_its_types_and_the_users_columns(lake):
     migrate(lake, day="date", a="text", is_replaced=True)
     assert "dropped columns a" in migrate(lake, day="date", former=("a",)).problem
     assert lake.rows() == [{"id": 1, "a": "x", "note": "y", "day": "2026-01-02Z"}]
+    lake = Lake(lake.root.parent, "delta", mode="cdc", follow_migrations=True, exclusive=True)
+    assert not migrate(lake, day="date", former=("a",), is_replaced=True)
+    assert lake.rows() == [{"id": 1, "note": "y", "day": "2026-01-02Z"}]
 
 
 def test_rename_does_not_replace_the_users_column(lake):
@@ -138,8 +141,15 @@ def test_added_column_does_not_take_over_the_users_values(lake):
 def test_changed_partition_column_pauses_the_topic(lake):
     DeltaTable.create(lake.root / "t", pa.schema({"id": "int64", "a": "string"}), partition_by="a")
     migrate(lake, a="text")
+    apply(lake, ("c", {"id": 1, "a": "x"}))
     with pytest.raises(MigrationError, match="partition column a"):
         migrate(lake, b="text")
+    positions, rows = lake.sink().positions([WHERE]), pa.Table.from_pylist(lake.rows())
+    write_deltalake(
+        lake.root / "t", rows, mode="overwrite", schema_mode="overwrite", partition_by=[]
+    )
+    migrate(lake, b="text")
+    assert (lake.rows(), lake.sink().positions([WHERE])) == ([{"id": 1, "b": "x"}], positions)
 
 
 def test_column_may_become_a_timestamp_without_a_zone_and_then_text(lake):

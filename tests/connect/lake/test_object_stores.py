@@ -80,6 +80,9 @@ def test_store_that_ignores_create_if_absent_is_refused(proxy, tmp_path, kind):
     with pytest.raises(FatalError, match="ignores create-if-absent"):
         Lake(tmp_path, kind, path=proxy.url + "/{topic}").write({"id": 0})
     assert read(proxy, kind) == []
+    proxy.choose = lambda: ""
+    Lake(tmp_path, kind, path=proxy.url + "/{topic}").write({"id": 0})
+    assert len(read(proxy, kind)) == 1
 
 
 def test_unknown_storage_option_is_named(proxy, tmp_path, kind):

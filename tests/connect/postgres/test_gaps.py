@@ -243,5 +243,6 @@ def test_event_without_records_is_reported_until_a_snapshot(shop, problem):
     shop.open().drain()
     assert shop.has_warned(problem)
     assert problem in str(shop.check())
-    shop.reset("snapshot", "public.t").open().drain()
+    copied = ids(shop.reset("snapshot", "public.t").open().drain())
+    assert copied == [each for [each] in shop.sql("select id from t")]
     assert problem not in str(shop.check())

@@ -135,6 +135,11 @@ def test_rows_of_another_source_table_stay_even_in_an_exclusive_table(copies, sh
     copies.running["copy"].wait_for_records(3)
     assert ids(copies, "copy") == [1, 2]
     wait_for(copies, ["copy"], ("shop.public.t", "stale", reason))
+    [state] = copies.running["copy"].status.tables
+    copies.follow("copy", "`{}`".format(state.remedy.split("`")[-2]))  # keeps the rows
+    copies.sql("insert into t values (3)")
+    copies.running["copy"].wait_for_records(1)
+    assert (ids(copies, "copy"), copies.states("copy")) == ([1, 2, 3], [])
 
 
 def test_rows_whose_records_have_expired_are_reported_until_the_remedy(copies):

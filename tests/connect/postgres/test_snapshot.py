@@ -158,6 +158,9 @@ def test_keyless_table_repeats_only_after_an_interruption(shop):
     shop.sql("delete from t where id = 4")
     [deleted] = shop.drain()
     assert (deleted.key, ids([deleted])) == (None, [4])
+    assert shop.states() == [("public.t", "stale", "repeat")]
+    copied = ids(shop.reset("snapshot", "public.t").open().drain())
+    assert (copied, shop.states()) == ([1, 2, 3, *range(5, 11)], [])
 
 
 def test_partitions_deliver_to_the_roots_topic(shop):

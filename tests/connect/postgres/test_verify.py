@@ -1,5 +1,6 @@
 """``streambus connect verify`` beside a running source, `sql` sink and `delta` sink."""
 
+import json
 import threading
 from functools import partial
 
@@ -226,6 +227,11 @@ def test_verify_never_calls_equal_what_it_has_not_compared(copies, monkeypatch):
     connect(copies.pipeline, "verify", file(copies), "other", code=2)
     connect(copies.pipeline, "verify", copies.file("shop"), code=2)
 
+    monkeypatch.setattr(passes, "GRACE_S", 120)
+    copies.settings["copy"] |= {"url": copies.settings["shop"]["url"], "mode": "cdc"}
+    copies.start()
+    assert verify(copies)["copy", "t"]["rows"] == len(copies.rows("copy", "t")) == 18
+
 
 def test_repair_keeps_the_rows_of_tables_that_share_a_copy(copies):
     del copies.settings["lake"]
@@ -238,6 +244,7 @@ def test_repair_keeps_the_rows_of_tables_that_share_a_copy(copies):
     assert (
         verify(copies, "--table", "public.t", "--repair", code=7)["copy", "t"]["reason"] == "shared"
     )
+    assert verify(copies, "--table", "public.t", "--ignore-extra")["copy", "t"]["rows"] == 20
     assert len(copies.rows("copy", "t")) == 21
 
 
@@ -338,3 +345,26 @@ def test_printed_repair_keeps_detached_rows(copies):
     shop = copies.running["shop"]
     shop.wait(lambda: [each for each in shop.status.tables if each.reason == "detach"])
     assert "omit --ignore-extra" in verify(copies, code=8)["copy", "t"]["remedy"]
+
+
+def test_verify_has_a_result_once_a_lag_or_a_migration_has_ended(copies):
+    del copies.settings["lake"]
+    copies.both(f"{TABLE}; create table u (like t including all)")
+    copies.sql(FILL)
+    copies.settle("t")
+    for name, kind in (("shop", "source"), ("copy", "sink")):  # tasks in threads do not report
+        report = {"name": name, "kind": kind, "state": "retrying", "time_ms": 2**42}
+        copies.pipeline.produce("_connect.status", [json.dumps(report).encode()], [name.encode()])
+    released = threading.Event()
+    with intercepted(lambda name: name == "before write" and released.wait(90)):
+        copies.sql("delete from t where id = 1")
+        assert "longer --wait" in verify(copies, "--wait", "1", code=7)["copy", "t"]["remedy"]
+        released.set()
+    migrations = (
+        f"drop table if exists u; alter table copy.t alter v type varchar({n})"
+        for n in range(9, 99)
+    )
+    with intercepted(lambda name: name == "before catch up" and copies.sql(next(migrations))):
+        assert [each["reason"] for each in verify(copies, code=7).values()] == ["altered"] * 2
+    assert [each["rows"] for each in verify(copies).values()] == [19]
+    assert not list(copies.differences(["t"]))

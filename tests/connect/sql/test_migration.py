@@ -93,6 +93,9 @@ def test_records_that_are_newer_than_the_definition_wait(target):
             write(target, **row)
     with pytest.raises(MigrationError, match="lacks the key"):
         target.write({"op": "c", "after": {"id": 1}})
+    migrate(target, ID, V, key=())
+    target.write({"op": "c", "after": {"id": 1}})
+    assert set(target.rows()) == {(1, 1.5), (1, None)}
 
 
 def test_former_owner_second_topic_and_lost_table_are_refused(target):
@@ -111,6 +114,10 @@ def test_ignored_field_appears_neither_by_a_rename_nor_without_values(target):
     renamed = SourceColumn(3, "pan", V.type)
     with pytest.raises(MigrationError, match="is now pan"):
         migrate(target, ID, V, renamed, is_replaced=True)
+    target.open(mode="cdc", follow_migrations=True, exclude_fields=("card", "pan"))
+    migrate(target, ID, V, renamed)
+    write(target, id=1, v="1.5", pan="4")
+    assert target.rows() == [(1, 1.5)]
     target.open(mode="cdc", follow_migrations=True)
     with pytest.raises(MigrationError, match="lack pan"):
         migrate(target, ID, V, renamed)

@@ -155,7 +155,12 @@ class DeltaSink(LakeSink, TableSink):
                 raise ConflictError(f"another writer has moved the positions in {root}")
             if definition.fate:
                 problem = f"the source table was {definition.fate}, but its copy in {root} remains"
-                remedy = f"if you no longer need the copy, delete the folder {root}"
+                # Without the reset, the sink would restore the missing table from its topic.
+                reset = self.context.command("reset", "--topic", topic, "--to", "latest")
+                remedy = (
+                    f"if you no longer need the copy, stop the sink, delete the folder {root},"
+                    f" and if the topic exists, run `{reset}`"
+                )
                 return Finding(problem, remedy) if stored.names else None
             options = {"is_replaced": is_replaced, "is_exclusive": self.settings.exclusive}
             found = plan(stored, table.definition(), definition, self._declared, **options)

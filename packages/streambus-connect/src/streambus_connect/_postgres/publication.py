@@ -250,7 +250,10 @@ class Publication:
             problem = f"the rows of inheriting tables, such as {child}, are not part of {name}"
             yield Finding(problem, "add them to tables or exclude_tables", is_error=False)
         if self._topics[self.topic(name)] > 1:
-            remedy = "move one of them to a source with another topic_prefix"
+            remedy = (
+                "rename one of them, or if their names differ, move one to a source with another"
+                " topic_prefix"
+            )
             yield Finding(f"{name} and another table have the same topic name", remedy)
 
         if table.entry:

@@ -45,7 +45,7 @@ def migration_errors(database: Database, topic: str) -> Iterator[None]:
         detail = error.sqlstate in _REMEDIES and error.diag.message_detail
         reason = "; ".join(filter(None, [error.diag.message_primary, detail or ""]))
         problem = f"the table of {topic} cannot follow its source: {' '.join(reason.split())}"
-        remedy = _REMEDIES.get(error.sqlstate, "alter the table like its source yourself")
+        remedy = _REMEDIES.get(error.sqlstate, "fix that in the destination; the sink tries again")
         raise MigrationError(topic, Finding(problem, remedy)) from error
 
 
