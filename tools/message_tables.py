@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any
 
-from streambus_protocol import APIS, ErrorResponse
+from streambus_protocol import APIS, ErrorResponse, MissingGrant
 from streambus_protocol._wire.shape import (
     IntShape,
     ListShape,
@@ -51,7 +51,7 @@ def render() -> str:
     while todo := [name for name in nested if name not in done]:
         done.update(todo)
         lines += [_message(nested[name], nested) for name in todo]
-    lines += ["## Errors\n", _message(ErrorResponse, nested)]
+    lines += ["## Errors\n", _message(ErrorResponse, nested), _message(MissingGrant, nested)]
     lines.append("See the [error codes](../reference/errors.md).")
     return "\n".join(lines) + "\n"
 

@@ -21,7 +21,7 @@ from tests.protocol.strategies import anything, messages
 
 MESSAGE_TYPES = sorted(
     {kind for api in APIS.values() for kind in (api.request, api.response)}
-    | {protocol.ErrorResponse},
+    | {protocol.ErrorResponse, protocol.MissingGrant},
     key=lambda kind: kind.__name__,
 )
 

@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     import asyncio
     from collections.abc import Sequence
 
-    from streambus_protocol import ErrorCode
+    from streambus_protocol import ErrorCode, MissingGrant
 
 __all__ = [
     "AddressInUseError",
@@ -183,11 +183,15 @@ class RefusedError(BrokerError):
     Attributes:
         code: The error code that the client gets.
         detail: The reason and a remedy.
+        missing_grant: The grant that would permit the request, if one would.
     """
 
-    def __init__(self, code: ErrorCode, detail: str) -> None:
+    def __init__(
+        self, code: ErrorCode, detail: str, missing_grant: MissingGrant | None = None
+    ) -> None:
         self.code = code
         self.detail = detail
+        self.missing_grant = missing_grant
         super().__init__(detail)
 
 

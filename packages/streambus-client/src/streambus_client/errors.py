@@ -325,10 +325,8 @@ class TopicIsImportingError(BrokerError):
 class NotAllowedError(BrokerError):
     """Authentication failed, or the caller lacks the required permission."""
 
-    @property
-    def missing_grant(self) -> MissingGrant | None:
-        """The grant that would permit the operation, if the broker has named one."""
-        return MissingGrant.decode(self.detail)
+    missing_grant: MissingGrant | None = None
+    """The grant that would permit the request, if the broker has refused all of it."""
 
 
 class SchemaRegistryError(ClientError):

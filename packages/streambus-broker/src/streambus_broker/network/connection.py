@@ -173,6 +173,7 @@ class Connection(asyncio.Protocol):
         "channel_binding",
         "client_id",
         "confirms_changes",
+        "decodes_grants",
         "exceeded_limit",
         "expiry_tick",
         "fetch_fast_path",
@@ -209,6 +210,7 @@ class Connection(asyncio.Protocol):
         self.listener = DEFAULT  # selects the brokers' addresses in responses
         self.client_id = ""  # selects the client quotas
         self.confirms_changes = False  # see `network.confirmations`
+        self.decodes_grants = False  # whether an error frame may hold a `MissingGrant`
         self._confirmations: Confirmations | None = None
         self.exceeded_limit = ""  # the connection limit exceeded, if it uses a reserved slot
         self.principal: Principal | None = None  # the authenticated identity
@@ -783,6 +785,10 @@ class Connection(asyncio.Protocol):
             self.server.log_unexpected(frame.api, error)
         if route is not None:
             route.stats.errors += 1
+        grant = error.missing_grant if isinstance(error, RefusedError) else None
+        if grant and self.decodes_grants and code == ErrorCode.NOT_ALLOWED:  # not while starting
+            body = encode_message(grant, 0)
+            return encode_frame(frame.api, frame.version, _ERROR, frame.correlation_id, body)
         return error_frame(frame.api, frame.version, frame.correlation_id, code, detail)
 
 

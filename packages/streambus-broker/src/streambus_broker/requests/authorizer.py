@@ -207,15 +207,17 @@ class GrantAuthorizer:
             what = f"{operation.value} {resource.kind} {resource.name}".rstrip()
             if operation.value == resource.kind == "audit":
                 what = "read the audit log"
-            arguments = f"{shlex.quote(caller.name)} {wanted}"
-            detail = MissingGrant(f"{caller.name} may not {what}", arguments).encode()
+            problem = f"{caller.name} may not {what}"
+            # `connect check` of 0.8.0 reads the command from this layout.
+            detail = f"{problem}: `streambus grant {shlex.quote(caller.name)} {wanted}`"
             if operation is Operation.DESCRIBE and resource.kind in (
                 "topic",
                 "group",
                 "transaction",
             ):
                 detail += ", or write, or manage"
-            raise RefusedError(ErrorCode.NOT_ALLOWED, detail)
+            grant = MissingGrant(detail, problem, caller.name, wanted)
+            raise RefusedError(ErrorCode.NOT_ALLOWED, detail, grant)
 
     def is_visible(
         self, connection: Connection, resource: Resource, operation: Operation = Operation.DESCRIBE

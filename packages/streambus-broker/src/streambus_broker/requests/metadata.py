@@ -87,7 +87,9 @@ class MetadataApi:
         else:
             connection = call.connection
             software, _, connection.client_id = request.client_name.partition("/")
-            connection.confirms_changes = "confirm" in software.split("+")[1:]
+            options = software.split("+")[1:]
+            connection.confirms_changes = "confirm" in options
+            connection.decodes_grants = "grants" in options
             connection.is_peer = request.client_name == BROKER_NAME and node.server.may_be_broker(
                 connection
             )

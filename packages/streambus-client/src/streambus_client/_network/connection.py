@@ -14,6 +14,7 @@ from __future__ import annotations
 
 from typing import Any, NamedTuple
 
+from streambus_client._network.error_frames import decode_error
 from streambus_client._tracing import frame_context
 from streambus_client._version import __version__
 from streambus_client.errors import (
@@ -28,7 +29,6 @@ from streambus_protocol import (
     Api,
     ApiKey,
     ErrorCode,
-    ErrorResponse,
     Frame,
     FrameDecoder,
     FrameFlags,
@@ -150,7 +150,7 @@ class ConnectionCore:
     def handshake(self) -> bytes:
         """Encode the handshake request, which must be sent first on a new connection."""
         request = HandshakeRequest(
-            f"{CLIENT_NAME}+confirm/{self._client_id}", __version__, self._cluster_id
+            f"{CLIENT_NAME}+confirm+grants/{self._client_id}", __version__, self._cluster_id
         )
         correlation_id = self.next_id()
         api = APIS[ApiKey.HANDSHAKE]
@@ -240,12 +240,12 @@ class ConnectionCore:
         expected = self._waiting.pop(frame.correlation_id, None)
         try:
             if frame.flags & _ERROR:
-                problem = decode_message(ErrorResponse, frame.body, 0)
-                refused = error_for(problem.error, f"broker {self.address}", problem.detail or "")
+                release = self.broker.broker_version if self.broker else ""
+                refused = decode_error(frame.body, f"broker {self.address}", release)
                 if expected is None or self.broker is None:
                     # An error of the whole connection may follow the execution of its requests.
                     raise refused._with_outcome(maybe_written=self.broker is not None)
-                if self.has_logged_in and problem.error == ErrorCode.NOT_AUTHENTICATED:
+                if self.has_logged_in and refused.code == ErrorCode.NOT_AUTHENTICATED:
                     # The request had no effect; a new connection reauthenticates.
                     raise ConnectionLostError(self.address, "the login session has expired")
                 return Response(frame.correlation_id, None, refused)

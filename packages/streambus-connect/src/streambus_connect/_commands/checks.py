@@ -138,7 +138,8 @@ class _Check:
             problem = self._task.describe(error)
             remedy = (error.remedy if isinstance(error, ConnectError) else "") or remedy
             if isinstance(error, NotAllowedError) and (grant := error.missing_grant):
-                problem, remedy = grant.problem, grant.command + self._brokers
+                problem = grant.problem
+                remedy = f"streambus grant {shlex.quote(grant.user)} {grant.grant}{self._brokers}"
                 if any(each.remedy == remedy for each in self._findings):
                     return
             self._findings.append(Finding(problem, remedy))
