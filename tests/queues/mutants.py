@@ -48,7 +48,7 @@ MUTANTS = [
     ),
     Mutant(
         "limit-ignored", "queues.scanner", "LogScanner.scan",
-        "not self.limit", "True", "limit: the cursor moved on",
+        "self._may_advance()", "True", "limit: the cursor moved on",
     ),
     Mutant(
         "newest-of-key-first", "queues.active_keys", "ActiveKeys.add",

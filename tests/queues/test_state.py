@@ -39,7 +39,7 @@ def ack_of(start, stop, kind, delay_ms=-1):
 class Run:
     def __init__(self, seed):
         self.random, self.now_ms, self.jobs, self.stored = Random(seed), 1000, {}, {}
-        self.is_ordered = bool(seed % 2)
+        self.is_ordered, self.is_tiered = bool(seed % 2), seed >= 30
         self.settings = GroupSettings(
             order="key" if self.is_ordered else "none", lock_duration_ms=LOCK_MS, locks_max=30,
             attempts_max=ATTEMPTS, retry_wait_ms=seed % 3 * 40, dead_letter_topic="dead",
@@ -51,10 +51,21 @@ class Run:
         stop = min(start + self.random.randint(1, 8), (start | 1023) + 1)
         keys = [self.random.randrange(9) * self.is_ordered for _ in range(start, stop)]
         due = [self.random.choice((0, 0, self.now_ms + self.random.randrange(900))) for _ in keys]
-        self.state.add(start, stop, keys if self.is_ordered else (), due, self.now_ms)
+        if self.is_tiered and self.random.random() < 0.2:
+            self.state.cursor = start
+            self.state.pass_unread(stop)
+        else:
+            self.state.add(start, stop, keys if self.is_ordered else (), due, self.now_ms)
         self.state.cursor = stop
         for offset, key, due_ms in zip(range(start, stop), keys, due, strict=True):
             self.jobs[offset] = Job(key, due_ms, not due_ms)
+
+    def read_passed(self):
+        if self.state.table.counts[pages.UNREAD]:
+            run = self.state.table.first_unread()[: self.random.randint(1, 8)]
+            keys = [self.jobs[at].key for at in run] if self.is_ordered else ()
+            due = [self.jobs[at].due_ms for at in run]
+            self.state.resolve_unread(run.start, run.stop, keys, due, self.now_ms)
 
     def fetch(self):
         owner = self.random.choice(OWNERS)
@@ -139,6 +150,8 @@ class Run:
                 job.outcome = "forgotten" if job.outcome == "dead" else "expired"
 
     def store(self):
+        if self.is_tiered and self.is_ordered:
+            self.state.table.store_keys()
         progress, changed, keys = self.state.take_changes()
         for number, records, timers in changed:
             before = self.stored.pop(number, None)
@@ -152,9 +165,9 @@ class Run:
         self.state = state = QueueState(self.settings, self.store())
         for page in sorted(self.stored.values()):
             state.load(page)
-        state.release_due(self.now_ms)
+        state.release_due(self.now_ms, is_loading=True)
         if self.is_ordered:
-            for page in state.table.pages.values():
+            for page in state.table.pages.values() if not self.is_tiered else ():
                 page.keys.extend(self.jobs[page.base + slot].key for slot in page.slots)
             run_to_completion(state.restore_order())
         for job in self.jobs.values():
@@ -170,18 +183,19 @@ class Run:
         assert progress.start_offset == min(unfinished, default=progress.cursor)
 
 
-@pytest.mark.parametrize("seed", range(30))
+@pytest.mark.parametrize("seed", range(42))
 def test_state_agrees_with_the_model_and_finishes_every_record(seed):
     run = Run(seed)
     weights = {
         run.add: 6, run.fetch: 30, run.acknowledge: 70, run.wait: 10, run.store: 10,
         run.write_letters: 3, run.disconnect: 2, run.redrive: 1, run.expire: 1, run.reload: 2,
+        run.read_passed: 8 * run.is_tiered,
     }  # fmt: skip
     for step in run.random.choices(list(weights), list(weights.values()), k=1000):
         step()
         run.check()
     for _ in range(300):
-        for step in (run.wait, run.write_letters, run.store):
+        for step in (run.read_passed, run.wait, run.write_letters, run.store):
             step()
         while chosen := run.fetch():
             run.state.acknowledge(ack_of(*chosen[:2], ACCEPT), 0, run.now_ms)

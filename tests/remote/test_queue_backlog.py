@@ -2,6 +2,7 @@
 
 import asyncio
 from contextlib import suppress
+from random import Random
 
 import pytest
 
@@ -9,7 +10,7 @@ from streambus_broker.config.scoped import GroupSettings
 from streambus_broker.queues import scanner, service
 from streambus_broker.queues.reclaim import relock
 from streambus_broker.queues.state import QueueState
-from streambus_client import AsyncProducer, AsyncQueueConsumer
+from streambus_client import AsyncProducer, AsyncQueueConsumer, TopicPartition
 from streambus_protocol import Acknowledgement, QueueProgress, QueueTotals
 from tests.links.sites import AbortError
 from tests.queues.raw import RENEW, offsets, simulate
@@ -17,6 +18,7 @@ from tests.queues.test_health import findings
 from tests.queues.test_listing import client, listed
 from tests.remote.support import SETTINGS, brokers, logs, start_tiering, until
 from tests.remote.test_queues import offload, restart_without_store, send, take, tiered
+from tests.support.seeds import chosen_seed
 
 DOWN, HUNG, SLOW = {"failing": 1}, {"answers_s": 60}, {"answers_s": 2}
 
@@ -49,8 +51,9 @@ async def finish(member, count):
     return offsets(jobs)
 
 
+@pytest.mark.parametrize("order", ["none", "key"])
 @pytest.mark.parametrize(("fault", "count"), [(DOWN, 3), (HUNG, 1), (SLOW, 1)], ids=str)
-def test_local_jobs_pass_the_backlog_and_every_job_runs_once(fault, count):
+def test_local_jobs_pass_the_backlog_and_every_job_runs_once(fault, count, order):
     async def scenario(world):
         await world.send(1100)
         await abort_one(world)
@@ -58,7 +61,7 @@ def test_local_jobs_pass_the_backlog_and_every_job_runs_once(fault, count):
         await world.send(2, due_ms=lambda _: due_ms)
         local = await break_store(world, fault)
         await world.send(2)
-        member, began_s = await world.create(), world.cluster.now_s
+        member, began_s = await world.create(order=order), world.cluster.now_s
         assert await finish(member, 2) == [local, local + 1]
         assert world.cluster.now_s - began_s < 0.5
         assert (await world.status()).available >= 1102
@@ -110,7 +113,7 @@ def test_a_backlog_that_cannot_be_passed_is_reported(reason, fault, monkeypatch)
             state.cluster = state.cluster._replace(level=7)
         await send(world, 1)
         await break_store(world, fault)
-        await world.send(1)
+        await world.send(1, key=lambda _: b"k")
         member = await world.create(order="key" if reason == "order" else "none")
         assert not await member.fetch(wait_ms=3000)
         assert await findings(world, 25) == ["queue_remote_wait"]
@@ -122,7 +125,7 @@ def test_a_backlog_that_cannot_be_passed_is_reported(reason, fault, monkeypatch)
     simulate(scenario, brokers=1, **SETTINGS)
 
 
-@pytest.mark.parametrize(("keys_max", "passing"), [(4000, [4001]), (2500, [])])
+@pytest.mark.parametrize(("keys_max", "passing"), [(4000, [4001, 4002]), (2500, [4002])])
 def test_other_keys_pass_the_ordered_backlog_of_stopped_workers(keys_max, passing, monkeypatch):
     async def scenario(world):
         await world.create(order="key")
@@ -132,7 +135,7 @@ def test_other_keys_pass_the_ordered_backlog_of_stopped_workers(keys_max, passin
         await until(lambda: logs(world.cluster, "jobs")[0].local_start_offset == 4000)
         await world.admin.alter_topic("jobs", config={"local_retention_bytes": 10**7})
         member = await restart_without_store(world, DOWN)
-        await world.send(2, key=lambda number: (b"3999", b"other")[number])
+        await world.send(3, key=[b"3999", b"other", None].__getitem__)
         jobs = await member.fetch(wait_ms=1000)
         assert offsets(jobs) == passing
         await member.ack(jobs)
@@ -143,7 +146,7 @@ def test_other_keys_pass_the_ordered_backlog_of_stopped_workers(keys_max, passin
                 await member.ack(jobs := await member.fetch(1000, 1000))
                 assert 3999 in done or 4000 not in offsets(jobs)
                 done += offsets(jobs)
-        assert sorted(done + passing) == list(range(4002))
+        assert sorted(done + passing) == list(range(4003))
 
     monkeypatch.setattr(service, "_KEYED_BACKLOG_MAX", keys_max)
     simulate(scenario, brokers=1, **SETTINGS | {"tier_local_delay_ms": 3000})
@@ -159,13 +162,155 @@ async def test_a_queue_that_becomes_ordered_first_reads_the_passed_keys(world):
     assert await finish(member, 1) == [local]
     await world.configure(order="key")
     assert not await member.fetch()
-    assert await findings(world, 40) == ["queue_state_failing"]
+    await world.send(1)
+    assert await finish(member, 1) == [local + 2]
+    assert await findings(world, 25) == ["queue_remote_wait"]
     repair_store(world)
     await world.status()
     for offset in (0, 1, local + 1):
         jobs = await member.fetch(wait_ms=5000)
         assert offsets(jobs) == [offset]
         await member.ack(jobs)
+
+
+class OrderedRun:
+    """Random events in an ordered queue, with a check of every delivery."""
+
+    def __init__(self, world, seed):
+        self.world, self.random, self.keys, self.done = world, Random(seed), [], set()
+
+    async def send(self):
+        choices = self.random.choice(([None], [None, None, *range(30)], range(200)))
+        drawn = self.random.choices(choices, k=self.random.choice((3, 40, 600)))
+        keys = [None if each is None else b"%d" % each for each in drawn]
+        await self.world.send(len(keys), key=keys.__getitem__)
+        self.keys += keys
+
+    async def work(self):
+        member = await self.world.member()
+        jobs = await member.fetch(self.random.choice((20, 500)), 1500)
+        first = {key: at for at, key in [*enumerate(self.keys)][::-1] if at not in self.done}
+        assert self.done.isdisjoint(offsets(jobs))
+        assert all(first[job.key] == job.offset for job in jobs if job.key)
+        await member.ack(jobs, closing=True)
+        member.link.close()
+        self.done.update(offsets(jobs))
+
+    async def outage(self):
+        repair_store(self.world)
+        local = await break_store(self.world, self.random.choice((DOWN, HUNG, SLOW)))
+        await self.send()
+        await self.random.choice((self.send, self.reset, self.fail_over, self.world.restart))()
+        async with asyncio.timeout(10):
+            while any(
+                not key and at not in self.done for at, key in enumerate(self.keys[local:], local)
+            ):
+                await self.work()
+
+    async def repair(self):
+        repair_store(self.world)
+        await asyncio.sleep(2)
+
+    async def fail_over(self):
+        await self.world.restart(self.world.leader())
+
+    async def reset(self):
+        start = self.random.randrange(len(self.keys))
+        await self.world.admin.reset_group(self.world.group, {TopicPartition("jobs", 0): start})
+        await self.world.status()
+        self.done = set(range(start))
+
+
+@pytest.mark.parametrize("number", range(2))
+def test_jobs_without_a_key_pass_and_keys_keep_their_order_through_random_faults(number):
+    async def scenario(world):
+        run = OrderedRun(world, seed)
+        for _ in range(4):
+            await run.send()
+        await break_store(world, DOWN)
+        await world.create(order="key")
+        events = run.send, run.outage, run.repair, run.fail_over, run.reset
+        for event in (run.outage, *run.random.choices(events, k=8), run.repair):
+            await event()
+            await run.work()
+        async with asyncio.timeout(300):
+            while len(run.done) < len(run.keys):
+                await run.work()
+        assert (await world.status()).start_offset == len(run.keys)
+
+    seed = chosen_seed() + number
+    simulate(scenario, seed=seed, **SETTINGS)
+
+
+@pytest.mark.parametrize(("passed_max", "passing"), [(10, [10]), (9, [])])
+def test_jobs_that_wait_for_unread_keys_count_as_passed(passed_max, passing, monkeypatch):
+    async def scenario(world):
+        await send(world, 1)
+        await break_store(world, DOWN)
+        await world.send(5, key=lambda number: b"%d" % number)
+        await world.send(1)
+        member = await world.create(order="key")
+        await asyncio.sleep(2)
+        assert await member.drain() == passing
+        repair_store(world)
+        assert await finish(member, 11 - len(passing)) + passing == list(range(11))
+
+    monkeypatch.setattr(scanner, "_PASSED_MAX", passed_max)
+    simulate(scenario, brokers=1, **SETTINGS)
+
+
+def test_a_job_without_a_key_passes_a_remote_backlog_at_the_limit_of_blocked_jobs(monkeypatch):
+    async def scenario(world):
+        await send(world, 3, key=lambda _: b"k")
+        await world.create(order="key")
+        await break_store(world, {})
+        member = await restart_without_store(world, DOWN)
+        await world.send(2, key=[b"other", None].__getitem__)
+        assert await finish(member, 1) == [16]
+
+    monkeypatch.setattr("streambus_broker.queues.state.BLOCKED_MAX", 4)
+    simulate(scenario, brokers=1, **SETTINGS)
+
+
+@tiered
+async def test_a_key_that_waits_for_an_expired_backlog_runs_in_order(world):
+    await send(world, 1)
+    await break_store(world, DOWN)
+    await asyncio.sleep(60)
+    await world.send(3, key=[b"k", None, b"k"].__getitem__)
+    member = await world.create(order="key")
+    assert await finish(member, 1) == [6]
+    await world.admin.alter_topic("jobs", config={"delay_ms_max": 0, "retention_ms": 59_000})
+    await until(lambda: logs(world.cluster, "jobs")[0].earliest_offset == 5)
+    for offset in (5, 7):
+        jobs = await member.fetch(wait_ms=3000)
+        assert offsets(jobs) == [offset]
+        await member.ack(jobs)
+    assert (await world.status()).totals.expired == 5
+
+
+@pytest.mark.parametrize("fault", [SLOW, {}], ids=["passed", "not passed"])
+def test_a_key_of_the_backlog_keeps_its_lock_in_a_crash_just_after_its_delivery(fault):
+    async def scenario(world):
+        await world.send(1010)  # the queue looks no further ahead
+        await send(world, 1, key=lambda _: b"k")
+        await break_store(world, fault)
+        await world.send(2, key=[b"k", None].__getitem__)
+        await world.create(order="key")
+        await asyncio.sleep(20)
+        async with client(world, AsyncQueueConsumer, "jobs", group=world.group) as queue:
+            [first] = await queue.poll(1, timeout=20)  # the member is now a stored holder
+            queue.done(first)
+            await asyncio.sleep(3)
+            world.cluster.machines[1].sync_delay_s = 0.3
+            assert offsets(await queue.poll(2000, timeout=20)) == [*range(1, 1011), 1016]
+            world.cluster.machines[1].sync_delay_s = 0
+            vars(world.cluster.bucket).update(SLOW)
+            other = await world.restart()
+            assert not await other.fetch(wait_ms=15_000)
+            assert (await world.status()).acquired == 1011
+
+    simulate(scenario, brokers=1, **SETTINGS)
 
 
 @tiered

@@ -137,6 +137,17 @@ async def test_delayed_jobs_are_listed_and_keep_their_key_order(world):
 
 
 @tiered
+async def test_a_stored_key_that_becomes_due_during_a_restart_is_delivered(world):
+    await send(world, 1)
+    await offload(world)
+    member = await world.create(order="key")
+    await member.ack(await take(member, 5))
+    await world.send(2, key=lambda _: b"k", due_ms=lambda _: world.now_ms + 4000)
+    await asyncio.sleep(3)
+    assert await (await world.restart()).drain() == [5, 6]
+
+
+@tiered
 async def test_dead_letters_listing_and_redrive_read_remote_records(world):
     await send(world, 8)
     member = await world.create(dead_letter_topic="dead")

@@ -67,7 +67,7 @@ class Feature(Enum):
     TIER_DEFAULTS = 8, "default local retention for new topics"
     TIERED_MIRRORS = 8, "Kafka's settings tier a link's copy, and are not copied from its source"
     QUEUE_KEYS = 8, "an ordered queue stores its key hashes, so it loads without remote records"
-    QUEUE_UNREAD = 8, "a queue without order delivers local jobs before an unread remote backlog"
+    QUEUE_UNREAD = 8, "a queue delivers local jobs before an unread remote backlog"
     BACKUP_TAILS = 8, "a backup saves local records before the history in tiered storage"
     TIER_MOVES = 8, "a verified copy replaces the store of tiered storage"
     TIER_REBUILDS = 8, "a cluster is rebuilt from the store of tiered storage"

@@ -40,7 +40,7 @@ ACQUIRED = 8
 ISOLATED = 9
 """A suspect before its last attempt, available only to a member that holds nothing else."""
 UNREAD = 10
-"""A remote offset that the cursor has passed without reading it. It may hold no job."""
+"""An offset that the cursor has passed, and that is read later. It may hold no job."""
 _STATES = range(UNREAD + 1)
 _STORED_STATES = bytes(each if each < NEW or each == UNREAD else AVAILABLE for each in range(256))
 
@@ -60,7 +60,8 @@ class Page:
         bitmap: The slots as bits.
         states: Each record's state.
         failures: Each record's number of failed attempts.
-        keys: The hash of each record's key, or 0 for no key; empty in an unordered queue.
+        keys: The hash of each record's key, or 0 for no key; empty in an unordered queue. An
+            `UNREAD` offset's entry has no meaning, and a page of only such offsets needs none.
         timers: ``due_ms * 1024 + slot`` of the waiting records, ascending.
         has_stored_keys: Whether the stored timers include the keys.
     """
@@ -94,6 +95,12 @@ class Page:
             count -= len(run.lstrip(run[:1]))
         return count
 
+    def set_keys(self, first: int, keys: Sequence[int]) -> None:
+        """Set the keys from an index on. A page with any key gets an entry for each record."""
+        if keys or self.keys:
+            self.keys.frombytes(bytes(self.keys.itemsize * (len(self.slots) - len(self.keys))))
+            self.keys[first : first + len(keys)] = array("Q", keys)
+
     def drop_stale_timers(self) -> None:
         """Keep only the timers of waiting records."""
         if len(self.timers) == self.states.count(DELAYED) + self.states.count(BACKOFF):
@@ -108,8 +115,8 @@ class Page:
         timers = None
         if with_timers or not (self.timers or self.has_stored_keys):
             timers = struct.pack(f"<{len(self.timers)}q", *self.timers)
-            self.has_stored_keys = with_keys
-            if with_keys:
+            self.has_stored_keys = with_keys and bool(self.keys)
+            if self.has_stored_keys:
                 keys = struct.pack(f"<{len(self.slots)}Q", *self.keys)
                 timers = _KEYED_LAYOUT + bitmap + keys + timers
         return QueuePage(self.base >> SLOT_BITS, zlib.compress(records, 1, DEFLATE), timers)
@@ -182,11 +189,14 @@ class PageTable:
         page.slots += _SLOTS[slot : slot + count]
         page.states += bytes((state,)) * count
         page.failures += bytes(count)
-        page.keys.extend(keys)
+        page.set_keys(len(page.slots) - count, keys)
         self.counts[state] += count
+        self._touch_keys(page)
+        return page
+
+    def _touch_keys(self, page: Page) -> None:
         self.touch(page)
         self.dirty[page.base] |= self._stores_keys or page.has_stored_keys
-        return page
 
     def remove(self, page: Page, first: int, stop: int) -> None:
         """Stop tracking the records at the indexes from ``first`` up to ``stop``."""
@@ -217,6 +227,21 @@ class PageTable:
         self.by_state[state][page.base] = page
         if before == DEAD and page.base not in self._unfinished:
             self._unfinished = self.pages.copy()
+        elif before == UNREAD:
+            self._touch_keys(page)
+
+    def mark_unread(self, page: Page, index: int) -> None:
+        """Make a record of any page `UNREAD`, and keep the pages of that state ascending."""
+        is_listed = page.base in self.by_state[UNREAD]
+        self.set_state(page, index, UNREAD)
+        if not is_listed:
+            self.by_state[UNREAD] = dict(sorted(self.by_state[UNREAD].items()))
+
+    def first_unread(self) -> range:
+        """The lowest consecutive `UNREAD` offsets within one page. There must be some."""
+        page, index = self.first(UNREAD, continues=False)
+        start = page.base + page.slots[index]
+        return range(start, start + page.run_length(index, PAGE_OFFSETS))
 
     def move(self, offsets: Iterable[int], state: int) -> list[int]:
         """Like `set_state` for many unfinished records; return the offsets that are not tracked."""
@@ -302,7 +327,9 @@ class PageTable:
     def store_keys(self) -> None:
         """Store keys from now on, and mark some pages as changed that were stored without them."""
         self._stores_keys = True
-        lacking = (base for base, page in self.pages.items() if not page.has_stored_keys)
+        lacking = (
+            page.base for page in self.pages.values() if page.keys and not page.has_stored_keys
+        )
         self.dirty.update(dict.fromkeys(islice(lacking, _REKEYED_PAGES_MAX), True))
 
     def take_dirty(self) -> tuple[QueuePage, ...]:

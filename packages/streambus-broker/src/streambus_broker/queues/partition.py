@@ -71,6 +71,7 @@ class SharePartition:
         waiters: For each waiting fetch, a callback that tries to serve it from this partition.
         state: The delivery state.
         writer: Stores the state.
+        unread_stored: The commit of the last change to an ordered queue's unread offsets, if any.
     """
 
     state: QueueState
@@ -88,6 +89,7 @@ class SharePartition:
         self.created_s = node.loop.time()
         self.closed: QueueResult | None = None
         self.waiters: dict[Callable[[SharePartition], None], None] = {}
+        self.unread_stored: asyncio.Future[QueueResult] | None = None
         self._context = context
         self._replica = replica
         self._leadership = replica.leading, log.setbacks
@@ -199,13 +201,9 @@ class SharePartition:
             part = await store.read(self.owner, part.pages[-1].number + 1, create=False)
         self._spawn(lambda: self.writer.run(self.wake))
         is_ordered = state.settings.order == "key"
-        while is_ordered and state.table.counts[UNREAD]:  # passed while the queue had no order
-            await when_downloaded(lambda: self._scanner.read_passed(context.now_ms()))
-            if len(state.table.dirty) > _DIRTY_PAGES_MAX:
-                await asyncio.shield(self.writer.flush())
-            await time_slice.yield_if_expired()
         # A running record is still stored with its delay, and cannot be reclaimed while it waits.
-        while (is_ordered or part.holders) and not state.release_due(context.now_ms()):
+        releases = is_ordered or part.holders
+        while releases and not state.release_due(context.now_ms(), is_loading=True):
             await time_slice.yield_if_expired()
         if is_ordered:
             await self._load_keys(time_slice)
@@ -240,7 +238,7 @@ class SharePartition:
     def read_keys_ahead(self, count_max: int) -> int:
         """Have an ordered queue read uploaded records while they are local; return how many.
 
-        A local job can pass only those remote jobs whose keys are known.
+        A local job with a key can pass only those remote jobs whose keys are known.
         """
         log, cursor, count = self._log, self.state.cursor, 0
         is_local = log.local_start_offset <= cursor
@@ -316,16 +314,22 @@ class SharePartition:
         if self.closed or self.writer.problem or len(state.table.dirty) > _DIRTY_PAGES_MAX:
             self.writer.flush()
             return False
+        unread = state.unread_position
+        may_pass = not (state.settings.order == "key" and self._holders.is_in_grace)
         try:
             is_current = state.expire_before(self._log.earliest_offset, now_ms)
             # Due records go first: a later record of the same key must not overtake them.
             is_done = (
-                is_current and state.release_due(now_ms) and self._scanner.scan(wanted, now_ms)
+                is_current
+                and state.release_due(now_ms)
+                and self._scanner.scan(wanted, now_ms, may_pass=may_pass)
             )
         except StorageError as error:
             self._fail(error)
             return False
-        if state.has_finished_keys:
+        if state.unread_position != unread:
+            self.unread_stored = self.writer.flush()
+        elif state.has_finished_keys:
             self.writer.flush()
         due_s = now_s + (state.table.next_due_ms() - now_ms) / 1000
         due_s = min(due_s, state.lock_deadline_s, self._holders.grace_until_s)

@@ -10,6 +10,8 @@ Rules:
     4. A holder's success counts in any attempt, unless the record is dead. If the record has
        another lock, it ends with that lock, so that the next record of its key cannot overlap it.
     5. A holder that reconnects while its old connection is still open gets a grace period too.
+    6. An ordered queue cannot lock an unread record, whose key is unknown. So it stores changes to
+       its unread offsets before a holder gets records, and passes none during the grace period.
 
 Source: the grace period of NFS version 4, in which clients reclaim their locks.
 """
@@ -37,8 +39,7 @@ if TYPE_CHECKING:
 
 _GRACE_S_MIN, _GRACE_S_MAX = 3.0, 10.0
 """The grace period is the lock duration, within these limits. A client needs about 2 s."""
-_UNLOCKED = AVAILABLE, NEW, SUSPECT, ISOLATED, UNREAD
-"""The last leader may have delivered a record that is still stored as unread."""
+_UNLOCKED = AVAILABLE, NEW, SUSPECT, ISOLATED
 
 
 class Holders:
@@ -109,6 +110,11 @@ class Holders:
         self.ids = tuple(sorted(self._awaited.union(self._by_owner.values())))
 
 
+def _reclaimable(state: QueueState) -> tuple[int, ...]:
+    """Without order, the last leader may have delivered a record that is stored as unread."""
+    return _UNLOCKED if state.settings.order == "key" else (*_UNLOCKED, UNREAD)
+
+
 def restore_active(state: QueueState, ack: Acknowledgement) -> None:
     """Unblock records that the last leader had delivered before a delayed or redriven one."""
     table = state.table
@@ -132,7 +138,7 @@ def relock(state: QueueState, owner: object, ack: Acknowledgement, now_s: float)
     offsets = [at for at in range(ack.start, ack.stop) if not state.holds(owner, at, ack.attempt)]
     is_free = len(offsets) <= state.free_locks and all(
         found
-        and found[0].states[found[1]] in _UNLOCKED
+        and found[0].states[found[1]] in _reclaimable(state)
         and found[0].failures[found[1]] < ack.attempt
         for found in map(state.table.find, offsets)
     )
@@ -148,7 +154,7 @@ def accept_late(state: QueueState, owner: object, ack: Acknowledgement) -> bool:
     count = 0
     for offset in range(ack.start, ack.stop):
         status = found[0].states[found[1]] if (found := state.table.find(offset)) else None
-        if status in _UNLOCKED or status == BACKOFF:
+        if status in _reclaimable(state) or status == BACKOFF:
             state.accept(offset, offset + 1)
             count += 1
         elif state.holds(owner, offset, 0):

@@ -14,7 +14,7 @@ from streambus_protocol import AcquiredPartition, AcquiredRange, retry_batch_max
 
 if TYPE_CHECKING:
     from asyncio import Future
-    from collections.abc import Callable
+    from collections.abc import Callable, Sequence
 
     from streambus_broker.log.partition import PartitionLog
     from streambus_broker.network.steps import Steps
@@ -30,7 +30,7 @@ _GUARANTEED_SHARE = 100
 _PASS_AFTER_S = 0.25
 """A remote backlog that is read within this time keeps its place before the local records."""
 _PASSED_MAX = 10_000_000
-"""The limit on the unread offsets that all queues of a broker track, at 4 bytes each."""
+"""The limit on the unread offsets that all queues of a broker track, at 4 to 12 bytes each."""
 _RETRY_S_MAX = 2.0
 """A failed remote read is repeated within this time if the queue still needs it."""
 
@@ -94,9 +94,9 @@ class FetchBudget:
 class LogScanner:
     """Reads the log for one queue partition. Methods raise `StorageError` if it is unreadable.
 
-    At a remote batch that is not downloaded, `acquire` continues with the local records, and so
-    does `scan` unless the queue is ordered. The remote records use no attempt meanwhile.
-    ``on_download`` is called when they can be read or passed.
+    At a remote batch that is not downloaded, `acquire` and `scan` continue with the local records.
+    The remote records use no attempt meanwhile. ``on_download`` is called when they can be read
+    or passed.
 
     Attributes:
         remote_error: The last failure of a remote read since records were last acquired.
@@ -168,7 +168,7 @@ class LogScanner:
             return True
         return self._download is not None and not self._download.done()
 
-    def scan(self, wanted: int, now_ms: int) -> bool:
+    def scan(self, wanted: int, now_ms: int, *, may_pass: bool) -> bool:
         """Advance the cursor until enough records are available; False if time ran out."""
         state, end, steady_s = self._state, self.end_offset, self._context.node.steady_s
         until_s, offset_max = steady_s() + _SLICE_S, state.cursor + 16 * PAGE_OFFSETS
@@ -176,7 +176,7 @@ class LogScanner:
         is_done = not counts[UNREAD] or self._scan_passed(wanted, now_ms)
         if state.cursor >= local_start:
             self._pass_at_s = math.inf
-        elif local_start < end and self._may_pass(local_start):
+        elif may_pass and local_start < end and self._may_pass(local_start):
             self._check_isolation()
             page_end = state.cursor - state.cursor % PAGE_OFFSETS + PAGE_OFFSETS
             for stop in range(page_end, offset_max, PAGE_OFFSETS):
@@ -186,7 +186,7 @@ class LogScanner:
             return False
         if self._log.remote and local_start <= state.cursor < end:  # remote records may wait
             wanted += sum(state.table.count_before(local_start, each) for each in (AVAILABLE, NEW))
-        while state.cursor < end and not self.limit:
+        while state.cursor < end and self._may_advance():
             # Due records do not count, because an unread record may be due even earlier.
             has_enough = (counts[NEW] if counts[DELAYED] else state.available_to_all) >= wanted
             if has_enough and not local_start <= state.cursor < self.scan_to:
@@ -202,11 +202,17 @@ class LogScanner:
                 return False
         return is_done
 
+    def _may_advance(self) -> bool:
+        """Whether the limits let the cursor read more records."""
+        if self._state.table.counts[UNREAD] and self._state.settings.order == "key":
+            # Further records with keys become unread instead of blocked.
+            return self.limit in ("", "blocked") and self._context.count_passed() <= _PASSED_MAX
+        return not self.limit
+
     def _may_pass(self, stop: int) -> bool:
-        """Whether the cursor should pass remote records. An ordered queue needs their keys."""
+        """Whether the cursor should pass remote records."""
         return (
             self._deferred_s >= self._pass_at_s
-            and self._state.settings.order != "key"
             and self._context.node.state.cluster.level >= Feature.QUEUE_UNREAD.level
             and self._context.count_passed() + stop - self._state.cursor <= _PASSED_MAX
         )
@@ -214,11 +220,13 @@ class LogScanner:
     def _scan_passed(self, wanted: int, now_ms: int) -> bool:
         """Like `scan`, for the offsets that the cursor has passed."""
         table, steady_s = self._state.table, self._context.node.steady_s
-        until_s, start = steady_s() + _SLICE_S, self._first_passed().start
+        until_s, start = steady_s() + _SLICE_S, table.first_unread().start
         wanted += table.counts[AVAILABLE] - table.count_before(start, AVAILABLE)
+        if (local_start := self._log.local_start_offset) <= start:  # remote records may wait
+            wanted += table.count_before(local_start, AVAILABLE)
         while table.counts[UNREAD] and table.counts[AVAILABLE] < wanted and not self.limit:
             try:
-                stop = self.read_passed(now_ms)
+                stop = self._read_passed(now_ms)
             except (RemotePendingError, RemoteReadError) as error:
                 self._defer(error)
                 break
@@ -226,18 +234,13 @@ class LogScanner:
                 return False
         return True
 
-    def _first_passed(self) -> range:
-        page, index = self._state.table.first(UNREAD, continues=False)
-        start = page.base + page.slots[index]
-        return range(start, start + page.run_length(index, PAGE_OFFSETS))
-
-    def read_passed(self, now_ms: int) -> int:
+    def _read_passed(self, now_ms: int) -> int:
         """Read the first `UNREAD` offsets that share a batch or a gap; return their end.
 
         Raises:
             RemotePendingError, RemoteReadError: The batch is not downloaded.
         """
-        state, passed = self._state, self._first_passed()
+        state, passed = self._state, self._state.table.first_unread()
         batch, stop = self._locate(start := passed.start, passed.stop)
         if batch is None:
             lost_to = max(start, self._compacted_to, self._log.earliest_offset)
@@ -245,8 +248,8 @@ class LogScanner:
         if batch is None or self.skips(batch.header, batch.is_aborted):
             state.drop_unread(start, stop)
         else:
-            due_ms = batch.delivery_times_ms(range(start, stop)) if self.honours_delays else ()
-            state.resolve_unread(start, stop, due_ms, now_ms)
+            keys, due_ms = self._keys_and_due_times(batch, range(start, stop))
+            state.resolve_unread(start, stop, keys, due_ms, now_ms)
         return stop
 
     def _defer(self, error: RemotePendingError | RemoteReadError) -> None:
@@ -334,21 +337,28 @@ class LogScanner:
         run = range(run.start, min(run.stop, run.start - run.start % PAGE_OFFSETS + PAGE_OFFSETS))
         self._count_gap(run.start, now_ms)
         if run:
-            keys = batch.key_hashes(run) if state.settings.order == "key" else ()
-            due_ms = batch.delivery_times_ms(run) if self.honours_delays else ()
+            keys, due_ms = self._keys_and_due_times(batch, run)
             state.add(run.start, run.stop, keys, due_ms, now_ms)
         return run.stop
 
+    def _keys_and_due_times(self, batch: Batch, run: range) -> tuple[Sequence[int], Sequence[int]]:
+        keys = batch.key_hashes(run) if self._state.settings.order == "key" else ()
+        return keys, batch.delivery_times_ms(run) if self.honours_delays else ()
+
     def load_keys(self) -> Steps[None]:
-        """Read the keys that were not stored. Records that the log has lost get none.
+        """Read the keys that were not stored. Unread and lost records get none.
 
         After `RemotePendingError`, another call continues where this one stopped.
         """
         for page in self._state.table.pages.values():
+            if not page.keys and page.states.count(UNREAD) == len(page.slots):
+                continue
             while (index := len(page.keys)) < len(page.slots):
                 yield
                 start = page.base + page.slots[index]
-                batch, stop = self._locate(start, start + page.run_length(index, PAGE_OFFSETS))
+                batch, stop = None, start + page.run_length(index, PAGE_OFFSETS)
+                if page.states[index] != UNREAD:
+                    batch, stop = self._locate(start, stop)
                 run = range(start, stop)
                 page.keys.extend([0] * len(run) if batch is None else batch.key_hashes(run))
 

@@ -166,6 +166,8 @@ class QueueService:
         try:
             pending.start(ready, bytes_min)
             await pending.done
+            if request.holder_id:
+                await _await_reclaimable(pending.results, found)
         finally:
             pending.complete()
             call.connection.account.charge(pending, 0)
@@ -450,6 +452,21 @@ def _usable(found: SharePartition | QueueResult) -> SharePartition | QueueResult
     if isinstance(found, SharePartition) and not found.is_ready:
         return found.closed or _LOADING
     return found
+
+
+async def _await_reclaimable(
+    results: list[AcquiredPartition], found: dict[QueuePartition, SharePartition | QueueResult]
+) -> None:
+    """Wait until acquired records are no longer stored as unread; drop those of a failed commit."""
+    commits = {}
+    for index, result in enumerate(results):
+        partition = found.get(QueuePartition(*result[:2]))
+        if result.acquired and isinstance(partition, SharePartition) and partition.unread_stored:
+            commits[index] = partition.unread_stored
+    await _wait(commits.values(), _LOAD_WAIT_S)
+    for index, commit in commits.items():
+        if commit.done() and commit.result().error:
+            results[index] = AcquiredPartition(*results[index][:2], *commit.result(), b"", ())
 
 
 async def _wait(futures: Iterable[asyncio.Future[Any]], timeout_s: float) -> None:

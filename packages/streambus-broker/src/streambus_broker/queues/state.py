@@ -15,8 +15,10 @@ Rules:
     7. A lost lock ends only a suspect, whose last attempt is *isolated*: its member holds nothing
        else (`reservations`). Any other record repeats that attempt as a suspect. So a crash takes
        no other record with it, unless the queue allows no retry at all.
-    8. In a queue without order, the cursor may pass remote offsets. They are tracked as *unread*,
-       and are not delivered until their batches show that they hold jobs, and when those are due.
+    8. The cursor may pass remote offsets. They are tracked as *unread*, and are not delivered until
+       their batches show that they hold jobs, and when those are due. They are read in order.
+    9. In an ordered queue, a record with a key is unread too while an unread offset precedes it,
+       because that offset may have the same key.
 
 Source: KIP-932 (share groups), KIP-1222 (lock renewal).
 """
@@ -25,6 +27,7 @@ from __future__ import annotations
 
 import math
 from bisect import bisect_left
+from itertools import compress
 from typing import TYPE_CHECKING
 
 from streambus_broker.coordinators.group.sessions import backlog_grace_until
@@ -213,7 +216,7 @@ class QueueState:
                     if were_tried
                     else untried
                 )
-                if not count or page.states.count(DELAYED) == len(page.slots):
+                if not (count and page.keys) or page.states.count(DELAYED) == len(page.slots):
                     continue
                 for index, (state, key) in enumerate(zip(page.states, page.keys, strict=True)):
                     # A postponed record was tried, although it has no failure.
@@ -247,8 +250,20 @@ class QueueState:
         self, start: int, stop: int, keys: Sequence[int], due_ms: Sequence[int], now_ms: int
     ) -> None:
         """Track consecutive records of one page. ``keys`` and ``due_ms`` may be empty."""
+        holds_back_keys = self.table.counts[UNREAD] and any(keys)
+        if holds_back_keys and all(keys):
+            self.table.append(start, stop, (), UNREAD)
+            return
         page = self.table.append(start, stop, keys)
+        if holds_back_keys:
+            self.table.move(compress(range(start, stop), keys), UNREAD)
+            due_ms = [0 if keys[index] else due for index, due in enumerate(due_ms)]
+            keys = ()
         self._delay(page, len(page.slots) - (stop - start), due_ms, now_ms)
+        self._order(start, keys, due_ms, now_ms)
+
+    def _order(self, start: int, keys: Sequence[int], due_ms: Sequence[int], now_ms: int) -> None:
+        """Activate or block the due ones of consecutive records."""
         if keys and due_ms:
             keys = [0 if due > now_ms else key for key, due in zip(keys, due_ms, strict=True)]
         if keys:
@@ -270,12 +285,22 @@ class QueueState:
             self.table.append(self.cursor, stop, (), UNREAD)
         self.cursor = stop
 
-    def resolve_unread(self, start: int, stop: int, due_ms: Sequence[int], now_ms: int) -> None:
-        """Turn consecutive unread offsets of one page into jobs. ``due_ms`` may be empty."""
+    def resolve_unread(
+        self, start: int, stop: int, keys: Sequence[int], due_ms: Sequence[int], now_ms: int
+    ) -> None:
+        """Like `add`, for the first unread offsets."""
         [(page, first, _)] = self.table.spans(start, stop)
         self.table.set_state(page, first, AVAILABLE, stop - start)
-        self.table.touch(page)
+        page.set_keys(first, keys)
         self._delay(page, first, due_ms, now_ms)
+        self._order(start, keys, due_ms, now_ms)
+
+    @property
+    def unread_position(self) -> tuple[int, int] | None:
+        """The first unread offset of an ordered queue, and their number; None if there is none."""
+        if (count := self.table.counts[UNREAD]) and self.settings.order == "key":
+            return self.table.first_unread().start, count
+        return None
 
     def drop_unread(self, start: int, stop: int) -> None:
         """Forget unread offsets that hold no job."""
@@ -284,7 +309,12 @@ class QueueState:
 
     def _activate(self, page: Page, index: int) -> None:
         """Make an available record its key's active record, or block it."""
-        if page.keys and self._keys.add(page.base + page.slots[index], (page.keys[index],)):
+        if not (page.keys and page.keys[index]):
+            return
+        offset = page.base + page.slots[index]
+        if self.table.counts[UNREAD] and self.table.first_unread().start < offset:
+            self.table.mark_unread(page, index)  # it was read while the queue had no order
+        elif self._keys.add(offset, (page.keys[index],)):
             self.table.set_state(page, index, BLOCKED)
 
     def swap_active(self, active: tuple[Page, int], blocked: tuple[Page, int]) -> None:
@@ -294,15 +324,18 @@ class QueueState:
         self.table.set_state(*active, BLOCKED)
         self._make_available(*blocked)
 
-    def release_due(self, now_ms: int) -> bool:
-        """End the wait of some due records; return whether all are done."""
+    def release_due(self, now_ms: int, *, is_loading: bool = False) -> bool:
+        """End the wait of some due records; return whether all are done.
+
+        During a load, their keys are left to `restore_order`.
+        """
         for _ in range(_STEP_RECORDS):
             if self.table.next_due_ms() > now_ms:
                 return True
             page, index = self.table.pop_timer()
             was_delayed = page.states[index] == DELAYED
             self._make_available(page, index)
-            if was_delayed:
+            if was_delayed and not is_loading:
                 self._activate(page, index)
         return False
 
@@ -625,7 +658,7 @@ class QueueState:
                         self._count_expired(1, now_ms)
                     self._suspects.discard(offset)
                     self._reasons.pop(offset, None)
-                    if state not in (DELAYED, BLOCKED, DEAD):
+                    if state not in (DELAYED, BLOCKED, DEAD, UNREAD):
                         self._finished_keys += filter(None, page.keys[index : index + 1])
                 if begin < end:
                     self.table.remove(page, begin, end)
