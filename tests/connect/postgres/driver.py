@@ -83,6 +83,8 @@ class Driver:
         def has_all():
             records.extend(self.read())
             paused = {each.table for each in self.context.tables if each.phase == "paused"}
+            if self.position["backlogs"] and not paused:
+                return False
             return self.position["lsn"] >= end and paused.issuperset(self.position["pending"])
 
         wait_until(has_all, timeout_s=60, pause_s=0)

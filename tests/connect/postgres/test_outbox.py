@@ -40,6 +40,29 @@ def test_new_outbox_delivers_each_event_once_and_in_order(shop, kind):
     assert numbers(records + shop.drain()) == list(range(1, 11))
 
 
+@pytest.mark.parametrize("has_restarts", [False, True])
+def test_outbox_whose_copy_fails_delays_only_its_own_events(shop, monkeypatch, has_restarts):
+    fixed = dict.fromkeys(range(14, 30), 99 * has_restarts)
+    monkeypatch.setattr(reader, "FIXED_MINOR_VERSIONS", fixed)
+    role = f"tenant_{has_restarts:d}"
+    shop.sql(f"create role {role} login replication", BOX.format("box2", "serial"))
+    shop.sql(emit(1, 2, "box2"), TABLE, f"grant select on box2, t to {role}")
+    shop.sql("insert into t values (1); alter publication streambus_shop add table box2, t")
+    with shop.connect() as slow:  # delays the copy until the grant is gone
+        slow.execute(f"revoke select on box2 from {role}")
+        assert shop.open(url=shop.url.replace("postgres@", f"{role}@")).read() == []
+    shop.sql(f"{emit(101)}; {emit(3, 5, 'box2')}", "delete from box2 where payload = '4'")
+    records = shop.drain()
+    assert (len(records), numbers(records)) == (2, [101])
+    assert shop.states() == [("public.box2", "paused", "copy")]
+    remedy = shop.context.tables[0].remedy
+    shop.sql(f"{emit(6, 6, 'box2')}; {emit(102)}; {emit(7, 7, 'box2')}")
+    assert numbers(shop.take(1)) == [102]
+    shop.sql(remedy)
+    records = shop.open().take(1) + shop.open().take(3) + shop.open().drain()
+    assert (numbers(records), shop.states()) == (list(range(1, 8)), [])
+
+
 def test_new_outbox_does_not_restart_another_tables_copy(shop):
     shop.sql(TABLE, "insert into t values (1), (2), (3)")
     shop.take(2)

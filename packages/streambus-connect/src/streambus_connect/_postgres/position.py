@@ -64,6 +64,15 @@ class Cursor(Struct):
     rows: int
 
 
+class Backlog(Struct):
+    """Where an outbox's undelivered events begin. The members mean the same as in `Position`."""
+
+    oid: int
+    lsn: int
+    changes: int
+    restarts: list[tuple[int, int]] = field(default_factory=list)
+
+
 class Member(Struct, omit_defaults=True):
     """A table that the source reads.
 
@@ -181,6 +190,7 @@ class Position(Struct, kw_only=True):
         outbox: The setting at the last look at the catalog. A further match is a new table.
         horizon: The oldest open transaction at the last look at the catalog.
         restarts: Ordered pairs of LSNs. At the first, the stream is opened again at the second.
+        backlogs: The outboxes whose events the stream has skipped, and the slot must keep.
     """
 
     version: Literal[1] = 1
@@ -200,6 +210,7 @@ class Position(Struct, kw_only=True):
     outbox: str | None = None
     horizon: int = 0
     restarts: list[tuple[int, int]] = field(default_factory=list)
+    backlogs: list[Backlog] = field(default_factory=list)
 
     def upgrade(self, settings: PostgresSettings) -> None:
         """Migrate from 0.8.0. The next look at the catalog adds the shapes and the lineage."""
@@ -215,6 +226,8 @@ class Position(Struct, kw_only=True):
         """Apply the restarts that are due, and return whether there were any."""
         count = len(self.restarts)
         while self.restarts and self.lsn >= self.restarts[0][0]:
+            for each in self.backlogs:
+                each.restarts.append(self.restarts[0])
             if (lsn := self.restarts.pop(0)[1]) > self.lsn:
                 self.start_at(lsn)
         return len(self.restarts) < count

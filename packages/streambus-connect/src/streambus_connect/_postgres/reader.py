@@ -10,7 +10,8 @@ While tables await a snapshot, each round has three steps:
 A copied row is thus neither older than a change before it, nor newer than a change after it.
 
 A new outbox reverses steps 2 and 3, because its rows are older than the events in the stream. The
-stream stops at its first event, and looks ahead to find the rows that the copy must omit.
+stream skips those events, and the slot keeps them as a backlog. The reader looks ahead to find the
+rows that the copy must omit, and replays the backlog after the copy.
 """
 
 from __future__ import annotations
@@ -38,6 +39,7 @@ from streambus_connect._postgres.pgoutput import (
     Relation,
     Truncate,
 )
+from streambus_connect._postgres.position import Backlog
 from streambus_connect._postgres.probes import Probe
 from streambus_connect._postgres.records import (
     Batch,
@@ -108,7 +110,7 @@ class Reader:
 
     def _open_stream(self) -> None:
         self._stream = self._slot.stream(self._publication.name, self._position.lsn)
-        self._changes, self._is_blocked = self._follow(), False
+        self._changes = self._follow()
         try:
             self._slot.confirmed(self._position.lsn)  # no other client can move the slot now
         except BaseException:
@@ -178,12 +180,12 @@ class Reader:
         self._reconcile_at = time.monotonic() + RECONCILE_S
 
     def _pending(self) -> list[Table]:
-        """The tables of the next round. Outboxes precede all others, which need the stream."""
-        tables = [self._publication.tables[each] for each in self.members.copying()]
+        """The tables of the next round. Outboxes precede all others."""
+        due = filter(self.members.may_copy, self.members.copying())
+        tables = [self._publication.tables[each] for each in due]
         tables = [each for each in tables if self._settings.is_outbox(each.name)] or tables
         begun = self._position.cursor and self._position.cursor.table
-        due = (each for each in tables if self.members.may_copy(each.name))
-        return sorted(due, key=lambda each: each.name != begun)
+        return sorted(tables, key=lambda each: each.name != begun)
 
     def _advance(self) -> None:
         next(self._changes)
@@ -194,6 +196,9 @@ class Reader:
         position = self._position
         while True:
             self._pause_lsn = math.inf
+            for each in list(position.backlogs):
+                if all(position.tables[x].oid != each.oid for x in self.members.copying()):
+                    yield from self._replay(each)
             if not (tables := self._pending()):
                 self._context.snapshot = None
             elif self._context.snapshot is None:
@@ -203,12 +208,15 @@ class Reader:
                 self._advance()
                 yield
                 continue
+            is_retry = not self._needs_restart and all(
+                each.name in self.members.failures for each in tables
+            )
             self._needs_restart = False
             for _ in await_writers(self._connection, self._context):
                 self._advance()
                 yield
             if self._pending():
-                yield from self._round()
+                yield from self._round(is_retry=is_retry)
                 # The copy may have found excluded values, or DDL.
                 if self._publication.exclusions.hide_anything or self.members.failures:
                     self._formats.clear()
@@ -220,21 +228,21 @@ class Reader:
         if self._misses_new_tables:
             self._position.restarts.append((lsn, lsn))
 
-    def _round(self) -> Iterator[None]:
+    def _round(self, *, is_retry: bool) -> Iterator[None]:
         settings, position, tables = self._settings, self._position, self._pending()
         snapshot = Round(settings, self._context, position, self._publication, self._connection)
         with closing(snapshot):
             yield from snapshot.take()
             self._reconcile()  # the exclusions must be at least as new as the snapshot
-            self._schedule_restart(snapshot.lsn)
+            if not is_retry:
+                self._schedule_restart(snapshot.lsn)
             if settings.is_outbox(tables[0].name):
-                yield from self._look_ahead(snapshot, {each.oid for each in tables})
+                if tables := [each for each in tables if snapshot.can_lock(each, self.members)]:
+                    yield from self._look_ahead(snapshot, {each.oid for each in tables})
             else:
                 self._pause_lsn = snapshot.lsn
                 self._stream.confirm(0)  # requests a keepalive
                 while position.lsn < snapshot.lsn:
-                    if self._is_blocked:
-                        return
                     self._advance()
                     yield
                 self._previous_lsn = max(self._previous_lsn, snapshot.lsn)
@@ -242,11 +250,13 @@ class Reader:
 
     def _look_ahead(self, snapshot: Round, oids: set[int]) -> Iterator[None]:
         """Find the outboxes' events that the stream will deliver before a snapshot's LSN."""
-        column, ahead = outbox_columns(self._settings)[0], self._position.lsn
+        column, position = outbox_columns(self._settings)[0], self._position
+        backlog = next((each for each in position.backlogs if each.oid in oids), None)
+        ahead = first = (backlog or position).lsn
+        restarts = [*(backlog.restarts if backlog else ()), *position.restarts]
         names: dict[int, list[str]] = {}
-        for end_lsn, next_lsn in [*self._position.restarts, (snapshot.lsn, snapshot.lsn)]:
-            self._stream.close()
-            self._stream = self._slot.stream(self._publication.name, ahead)
+        for end_lsn, next_lsn in [*restarts, (snapshot.lsn, snapshot.lsn)]:
+            self._read_from(ahead)
             while ahead < end_lsn:
                 yield
                 for message in self._stream.receive(0.05):
@@ -257,8 +267,47 @@ class Reader:
                         snapshot.streamed.add((message.oid, row.get(column)))
                     elif isinstance(message, (Commit, Keepalive)):
                         ahead = max(ahead, message.lsn)
-            ahead = max(next_lsn, self._position.lsn)
+            ahead = max(next_lsn, first)
         self._restart_stream()
+
+    def _read_from(self, lsn: int) -> None:
+        """Replace the stream with one that does not advance the position."""
+        self._stream.close()
+        self._stream = self._slot.stream(self._publication.name, lsn)
+        self._slot.confirmed(lsn)
+
+    def _replay(self, backlog: Backlog) -> Iterator[None]:
+        """Deliver the events that the stream has skipped while their outbox awaited its copy."""
+        end = self._position.lsn, self._position.changes
+        while backlog.restarts:
+            yield from self._replay_until(backlog, (backlog.restarts[0][0], 0))
+            if (lsn := backlog.restarts.pop(0)[1]) > backlog.lsn:
+                backlog.lsn, backlog.changes = lsn, 0
+        yield from self._replay_until(backlog, end)
+        self._position.backlogs.remove(backlog)
+        self._restart_stream()
+
+    def _replay_until(self, backlog: Backlog, end: tuple[int, int]) -> Iterator[None]:
+        self._read_from(backlog.lsn)
+        form, count, is_inside = None, 0, False
+        while (backlog.lsn, backlog.changes) < end:
+            yield
+            for message in self._stream.receive(0.05):
+                if type(message) is Relation and message.oid == backlog.oid:
+                    form = self._format(message)
+                elif type(message) is Change and (count := count + 1) > backlog.changes:
+                    backlog.changes = count
+                    if message.oid == backlog.oid and isinstance(form, OutboxFormat):
+                        form.add(self._batch, message, b"")
+                elif isinstance(message, (Begin, Commit, Keepalive)) and message.lsn > backlog.lsn:
+                    if type(message) is not Keepalive or not is_inside:
+                        backlog.lsn, backlog.changes, count = message.lsn, 0, 0
+                if isinstance(message, (Begin, Commit)):
+                    is_inside = type(message) is Begin
+                if self._batch.is_full:
+                    yield
+                if (backlog.lsn, backlog.changes) >= end:
+                    return
 
     def _awaits_copy(self, name: str) -> bool:
         """Whether a table's copy is scheduled, or will be when the table can be added."""
@@ -293,8 +342,8 @@ class Reader:
                     if omitted_until and form and commit[0] < omitted_until.get(message.oid, 0):
                         self.members.miss(form.name, "omitted")
                         form = None
-                    if form and message.oid in self._unrepeatable and self._awaits_copy(form.name):
-                        form = yield from self._before_copy(form)
+                    if form and message.oid in self._unrepeatable and self._skips(message.oid, form):
+                        form = None
                     position.changes, position.last_commit = count, commit
                     if form:
                         form.add(batch, message, stamp)
@@ -333,18 +382,15 @@ class Reader:
             del self._probes[oid]
         return self._formats[oid]
 
-    def _before_copy(
-        self, form: TableFormat | OutboxFormat
-    ) -> Generator[None, None, OutboxFormat | None]:
-        """Skip a keyless change, which the copy will contain. An outbox event waits for it."""
-        if isinstance(form, TableFormat):
-            return None
-        self._is_blocked = True
-        while self._awaits_copy(form.name):
-            yield
-            time.sleep(0.01)
-        self._is_blocked = False
-        return form
+    def _skips(self, oid: int, form: TableFormat | OutboxFormat) -> bool:
+        """Skip a keyless change that a copy will contain, and an event that must follow a copy."""
+        position, awaits_copy = self._position, self._awaits_copy(form.name)
+        if isinstance(form, OutboxFormat):
+            if any(each.oid == oid for each in position.backlogs):
+                return True
+            if awaits_copy:
+                position.backlogs.append(Backlog(oid, position.lsn, position.changes))
+        return awaits_copy
 
     def _on_relation(self, relation: Relation) -> None:
         self._relations[relation.oid] = relation

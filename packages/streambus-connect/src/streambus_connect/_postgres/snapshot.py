@@ -120,6 +120,17 @@ class Round:
             " SET idle_in_transaction_session_timeout = '10min'; SAVEPOINT unlocked"
         )
 
+    def can_lock(self, table: Table, members: Members) -> bool:
+        """Whether a table's copy could begin now. Otherwise it counts as failed."""
+        try:
+            self._lock(table)
+        except OutageError as error:
+            members.on_copy_failed(table, str(error))
+            return False
+        finally:
+            self._connection.execute("ROLLBACK TO unlocked")
+        return True
+
     def copy(self, tables: list[Table], batch: Batch, members: Members) -> Iterator[None]:
         """Add rows to the batch. Yields often, and whenever it is full, with an exact position."""
         position, deadline = self._position, time.monotonic() + ROUND_S

@@ -1,7 +1,7 @@
 """The PostgreSQL source: decides where to start, and leaves the reading to `Reader`.
 
 Rules:
-    1. The slot is confirmed only up to a committed position.
+    1. The slot is confirmed only up to a committed position, and to its outboxes' backlogs.
     2. With a stored position, only ``reset`` creates a slot or a publication.
     3. A first start creates nothing until ``check`` would pass.
     4. A first start refuses a slot that another reader uses or has claimed.
@@ -116,7 +116,7 @@ class PostgresSource(TableSource):
         return self._reader.snapshot_events()
 
     def committed(self, position: Json) -> None:
-        self._reader.confirm(position["lsn"])
+        self._reader.confirm(min(each["lsn"] for each in (position, *position["backlogs"])))
         self._publication.claim()
 
     def retained_bytes(self) -> int | None:
@@ -290,7 +290,7 @@ class PostgresSource(TableSource):
                     with suppress(UndefinedObjectError):
                         slot.verify_replay(self._publication.name, stored)
                     start.lsn, start.changes = stored.lsn, stored.changes
-                    start.last_commit = stored.last_commit
+                    start.last_commit, start.backlogs = stored.last_commit, stored.backlogs
         if state and not state.is_lost:
             start.restarts = slot.unreadable(self._publication.name, start.lsn)
             start.pass_restarts()
