@@ -4,6 +4,7 @@ import json
 
 import pytest
 
+from streambus_connect._postgres import repeats
 from tests.connect.postgres.driver import events
 
 EXCLUDED = {"exclude_columns": ("public.pay.card",)}
@@ -22,7 +23,18 @@ SWAP = (
 )
 OTHER = "alter table other add pan text; update other set pan = card from pay"
 CONVERT = "alter table pay alter {} type text using {}; update pay set card = card"
+UPDATE = "update pay set note = card"
 CASES = {
+    "update": (EXCLUDED, UPDATE),
+    "update of a listed name": (LISTED, UPDATE),
+    "update with the whole row": (EXCLUDED, "update pay set note = to_json(pay)"),
+    "update before a drop": (EXCLUDED, f"{UPDATE}; alter table pay drop card"),
+    "update before a rename": (EXCLUDED, f"{UPDATE}; alter table pay rename note to memo"),
+    "update after a rename": (
+        EXCLUDED,
+        "alter table pay rename card to x; update pay set note = x; alter table pay drop x",
+    ),
+    "move": (EXCLUDED, f"alter table pay replica identity full; {UPDATE}, card = null"),
     "conversion": (EXCLUDED, CONVERT.format("note", "left(card, 4)")),
     "conversion of a listed name": (LISTED, CONVERT.format("note", "card")),
     "short part": (EXCLUDED, "alter table pay add x text; update pay set x = left(card, 4)"),
@@ -37,6 +49,21 @@ CASES = {
     "part of an excluded table": (TABLE, EXPORT + "(id)"),
     "new key": (EXCLUDED, EXPORT + "(pan)"),
 }
+JOINED = "alter table other add {0} text; update other set {0} = {1} from pay where pay.id = pay"
+FRAGMENTS = {
+    "foreign key": (JOINED.format("x", "'****' || right(card, 4)"), "****5551"),
+    "reformatted": (JOINED.format("x", "upper(replace(card, '-', ''))"), "HUSH41115551"),
+    "short value": (JOINED.format("x", "pin"), "71"),
+    "same key": (EXPORT.replace("card", "right(card, 4)") + "(id)", "5551"),
+    "reused name": (REPLACE.format("right(card, 4)").replace("= 2", "= id"), "5551"),
+    "converted name": (CONVERT.format("note", "right(card, 4)"), "5551"),
+    "converted number": ("alter table pay alter n type bigint using pin", 71),
+}
+WITHHELD = ("public.pay", "withheld", "unpublished")
+
+
+def values(records):
+    return {value for each in events(records) for value in each["after"].values()}
 
 
 @pytest.fixture
@@ -78,12 +105,74 @@ def test_ordinary_rewrites_withhold_nothing(shop):
     assert not shop.states()
 
 
-def test_write_that_repeats_an_excluded_value_is_reported(shop):
+def test_update_that_a_gap_has_skipped_is_withheld_from_the_snapshot(shop):
     shop.open(**EXCLUDED).drain()
-    shop.sql("update pay set note = card")
-    shop.drain()
+    shop.sql(UPDATE)
+    [copied] = events(shop.reset("latest").reset("snapshot", "public.pay").open().drain())
+    assert (copied["after"], shop.states()) == ({"id": 1}, [WITHHELD])
+
+
+def test_update_of_a_table_that_began_empty_is_withheld_also_from_its_key(shop):
+    shop.sql("delete from pay; alter table pay alter id type text")
+    shop.open(**EXCLUDED).drain()
+    shop.sql("insert into pay values (1, 'hush-4111-1111')", "update pay set id = card")
+    assert "hush" not in repr(shop.drain() + shop.open().drain())
+    assert ("public.pay", "paused", "excluded_key") in shop.states()
+
+
+@pytest.mark.parametrize("origin", ["upgrade", "insert", "unread row", "settings"])
+def test_column_that_the_application_keeps_equal_stays_published(shop, monkeypatch, origin):
+    monkeypatch.setattr(repeats, "_COMPARISONS_MAX", 100)
+    shop.sql("insert into pay select n, 'hush-' || n from generate_series(2, 200) n")
+    twice = "insert into pay values (0, 'hush-twice', 'hush-twice')"
+    shop.sql({"unread row": twice, "insert": "select"}.get(origin, UPDATE))
+    shop.open(exclude_columns=("*.card", *["*.note"] * (origin == "settings"))).drain()
+    if origin == "upgrade":
+        shop.forget_extension()
+    shop.open(**EXCLUDED).drain()
+    shop.sql(twice if origin == "insert" else "select", f"{UPDATE} where id > 0")
+    assert events(shop.drain())[-1]["after"] == {"id": 200, "note": "hush-200"}
+    assert not shop.states()
     assert shop.has_warned("public.pay.note has published a value of the unpublished column card")
     assert not shop.has_warned("hush")
+
+
+@pytest.fixture
+def cards(shop):
+    shop.sql(
+        "alter table pay add pin int, add n int; delete from pay; delete from other;"
+        " insert into pay select n, 'hush-4111-555' || n, 'note', 70 + n, 0"
+        " from generate_series(1, 5) n;"
+        " alter table other add pay int references pay; insert into other select -id, id from pay"
+    )
+    shop.settings["exclude_columns"] = ("*.card", "*.pin")
+    return shop
+
+
+@pytest.mark.parametrize("name", FRAGMENTS)
+def test_fragment_is_withheld_until_its_remedy_is_followed(cards, name):
+    migration, value = FRAGMENTS[name]
+    cards.open(columns=NAMED["columns"]).drain()
+    cards.sql(migration)
+    assert value not in values(cards.drain() + cards.open().drain())
+    [state] = (each for each in cards.context.tables if each.phase == "withheld")
+    columns = tuple(json.loads(state.remedy.partition("columns = ")[2]))
+    assert (value in values(cards.open(columns=columns).drain()), cards.states()) == (True, [])
+
+
+def test_intended_fragments_and_unrelated_values_are_published(cards):
+    cards.sql("update pay set n = right(card, 4)::int")
+    cards.open(tables=("*",), columns=("*", "public.other.named")).drain()
+    tenant = "create schema b; create table b.pay (like pay including all)"
+    for migration, value in [
+        ("alter table pay alter n type bigint", 5551),
+        (f"{tenant}; insert into b.pay table pay", 5551),
+        (JOINED.format("named", "right(card, 6)"), "1-5551"),
+        (JOINED.format("public", "n"), "5551"),
+        (JOINED.format("unrelated", "5556 - pay.id"), "5551"),
+    ]:
+        cards.sql(migration)
+        assert (value in values(cards.open().drain()), cards.states()) == (True, []), migration
 
 
 def test_copy_that_was_dropped_in_the_backlog_is_omitted(shop):

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from functools import cache
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple, TypeVar
 
-from msgspec import Struct
+from msgspec import Struct, convert, json
 
 from streambus_connect._postgres.pgoutput import Column, Relation
 from streambus_connect._postgres.shapes import Layout
@@ -16,6 +16,7 @@ if TYPE_CHECKING:
 
     from streambus_connect._postgres.connection import Connection
 
+T = TypeVar("T")
 _TYPE = """
     SELECT typname AS name, typtype AS kind, typnamespace::regnamespace AS schema,
         typbasetype AS base_oid, typtypmod AS modifier, typdelim AS delimiter,
@@ -78,6 +79,10 @@ _OLDER_ROWS = """
     SET LOCAL lock_timeout = '1s';
     SELECT bool_or(age(xmin) NOT BETWEEN 0 AND age('{}'::xid))
     FROM (SELECT xmin FROM {} LIMIT 100) t
+"""
+_BOUNDED = """
+    SET LOCAL lock_timeout = '2s'; SET LOCAL statement_timeout = '5s';
+    SELECT json_agg(value) FROM ({}) q(value)
 """
 
 
@@ -213,6 +218,16 @@ def has_older_rows(connection: Connection, table: str, xid: int) -> bool:
         return connection.execute(_OLDER_ROWS.format(xid, table)) == ["t"]
     except OutageError:  # a partition may be locked, and has privileges of its own
         return False
+
+
+def query_rows(connection: Connection, kind: type[T], query: str) -> list[T]:
+    """The values of a query with one column; none if it is refused, or takes too long."""
+    try:
+        [rows] = connection.execute(_BOUNDED.format(query))
+    except OutageError:
+        connection.execute("SELECT")  # a lost connection ends the attempt instead
+        return []
+    return [convert(each, kind) for each in json.decode(rows or "[]")]
 
 
 def read_types(connection: Connection, columns: Iterable[Column]) -> dict[str, Type]:

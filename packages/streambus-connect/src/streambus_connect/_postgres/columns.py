@@ -8,6 +8,9 @@ Rules:
     4. ``ALTER TYPE ... USING`` can read any column of its row, so a column that is rewritten beside
        an unpublished one is unchecked again. Beside an excluded one it becomes unpublished, unless
        it is a number or a time, is in the key, or has its exact name in ``columns``.
+    5. A new or rewritten column is also *unsampled* until it was searched for fragments of
+       unpublished values. Those are intended in the first column with an exact name in ``columns``,
+       and in a column that the same table has in another schema.
 """
 
 from __future__ import annotations
@@ -19,14 +22,17 @@ from zlib import crc32
 from streambus_connect._postgres.position import Columns
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Iterator, Mapping
+    from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 
     from streambus_connect._postgres.position import Lineage, Place
     from streambus_connect._postgres.settings import PostgresSettings
+    from streambus_connect._postgres.shapes import Field
     from streambus_connect._postgres.tables import Table
 
 COMMON_TYPES = frozenset({16, 21, 23, 700, 701, 1083, 1114, 1184, 1186})
 """The OIDs of booleans, short integers, floats and times, which are often equal by chance."""
+UNSAMPLED_TYPES = frozenset({16, 1083, 1114, 1184})
+"""The OIDs of booleans and times, which can be equal in all rows without being copies."""
 _NUMBER_AND_TIME_TYPES = COMMON_TYPES | {20, 1082, 1700}
 _NO_NAME = -1
 
@@ -56,6 +62,7 @@ class ColumnHistory:
         """End rule 1 for some columns."""
         for oid, number in places:
             self.of(oid).unpublished.pop(number, None)
+            self.of(oid).baselines.pop(number, None)
         self._followed = None
 
     def is_confirmed(self, number: int, name: str) -> bool:
@@ -87,8 +94,34 @@ class ColumnHistory:
         entry = self._lineage.history[oid] = self.of(oid)
         if is_copy:
             entry.unpublished[number], self._followed = _NO_NAME, None
-        else:
-            entry.unchecked = [each for each in entry.unchecked if each != number]
+        # A copy stays unchecked, so that no key keeps it.
+        entry.unchecked = [each for each in entry.unchecked if each != number] + [number] * is_copy
+
+    def is_unsampled(self, oid: int, number: int) -> bool:
+        """Whether rule 5 applies to a column, which may be newer than the last catalog."""
+        entry = self.of(oid)
+        return number not in entry.derived and (number > entry.width or number in entry.unsampled)
+
+    def on_derived(self, oid: int, numbers: Iterable[int]) -> None:
+        """Exempt columns from rule 5, because they have held fragments from the start."""
+        entry = self.of(oid)
+        entry.derived = sorted({*entry.derived, *numbers})
+        entry.unsampled = {x: y for x, y in entry.unsampled.items() if x not in entry.derived}
+
+    def without_baseline(self, table: Table, origins: Mapping[int, str]) -> list[int]:
+        """The columns that need a baseline. One that is hidden in doubt may itself be the copy."""
+        entry = self.of(table.oid)
+        due = entry.unpublished.keys() - entry.baselines.keys()
+        return [
+            each.number
+            for each in (table.layout.fields if due else ())
+            if each.number in due
+            and not self._settings.is_outbox(table.name)
+            and (
+                not self._settings.includes(f"{table.name}.{each.name}")
+                or origins.get(each.number, "").endswith(f".{each.name}")
+            )
+        ]
 
     def follow(self, tables: list[Table], marks: Mapping[int, Collection[int]]) -> None:
         """Adopt a newer catalog. ``marks`` has the excluded column numbers by OID."""
@@ -103,6 +136,13 @@ class ColumnHistory:
             oid: each for oid, each in lineage.history.items() if oid in present or each.unpublished
         }
         captured = {each.oid: each for each in tables if settings.captures(each.name)}
+        usual = {
+            (table.table, each.name): table.schema
+            for table in captured.values()
+            for each in table.layout.fields
+            if not self.is_unsampled(table.oid, each.number)
+            and each.number not in self.of(table.oid).unpublished
+        }
         for table in tables:
             entry = lineage.history.setdefault(table.oid, Columns(is_new=former is not None))
             added = [each for each in table.layout.fields if each.number > entry.width]
@@ -112,6 +152,7 @@ class ColumnHistory:
                 entry.unpublished = {x: _NO_NAME for x, name in names if name in lineage.renamed}
             elif not table.ancestors or table.entry:
                 entry.unchecked += [x.number for x in added if x.type_oid not in COMMON_TYPES]
+                entry.unsampled |= {x.number: True for x in added if self._samples(table, x, usual)}
             if table.ancestors & captured.keys() and not table.entry:
                 continue
             if table.oid in captured or table.oid in marks:
@@ -123,6 +164,17 @@ class ColumnHistory:
             self._share(table)
         roots = (each for each in captured.values() if not each.ancestors or each.entry)
         lineage.renamed = [name for each in roots for _, name in self.withheld(each)]
+        listed = set(settings.columns)
+        columns = ((x.name, name) for x in captured.values() for name in x.layout.names)
+        named = (_checksum(*each) for each in columns if ".".join(each) in listed)
+        lineage.named = sorted({*lineage.named, *named})
+
+    def _samples(self, table: Table, column: Field, usual: Mapping[tuple[str, str], str]) -> bool:
+        """Apply rule 5 to a new column. ``usual`` has a schema for each table and column."""
+        is_named = f"{table.name}.{column.name}" in self._settings.columns
+        is_first = is_named and _checksum(table.name, column.name) not in self._lineage.named
+        is_usual = usual.get((table.table, column.name), table.schema) != table.schema
+        return not (is_first or is_usual or column.type_oid in UNSAMPLED_TYPES)
 
     def _review(self, table: Table, due: set[int]) -> None:
         """A published column that has an unlisted name for a while is not ``due`` for rule 1."""
@@ -135,7 +187,10 @@ class ColumnHistory:
                 entry.unpublished[number] = now
             elif not self.withholds(table.oid, number, table.name, each.name):
                 is_requested = entry.unpublished.pop(number, None) == now
+                entry.baselines.pop(number, None)
                 if is_requested:
+                    entry.unsampled.pop(number, None)
+                    entry.released += [number] * bool(entry.baselines)
                     self.on_checked(table.oid, number, is_copy=False)
 
     def _review_rewrite(self, table: Table, *, has_exclusion: bool) -> None:
@@ -160,6 +215,8 @@ class ColumnHistory:
                 or name in self._settings.columns
                 or self.is_confirmed(each.number, name)
             )
+            if each.type_oid not in UNSAMPLED_TYPES and each.number not in entry.derived:
+                entry.unsampled.setdefault(each.number, False)
             if has_exclusion and is_converted and not is_exempt:
                 entry.unpublished[each.number] = _NO_NAME
             elif each.type_oid not in COMMON_TYPES and each.number not in entry.unchecked:

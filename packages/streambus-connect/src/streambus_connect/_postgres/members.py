@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from streambus_connect._plugin import Context, Finding, TableState
 from streambus_connect._postgres.catalog import has_older_rows, is_locked, read_labels
 from streambus_connect._postgres.checks import slot_findings
+from streambus_connect._postgres.repeats import take_baselines
 from streambus_connect._postgres.settings import PostgresSettings, matches
 from streambus_connect._postgres.shapes import Drift, Published
 from streambus_connect._rows.tables import snapshot_remedy
@@ -119,6 +120,8 @@ class Members:
         for cursor in (position.cursor, position.suspended):
             if cursor and self.can_replace and cursor.table not in self.copying():
                 cursor.order = ""  # its marker becomes `abandoned`, so the copy starts over
+        if publication.exclusions.hide_anything and settings.withhold_new_columns:
+            take_baselines(self._connection, publication)
         self._compare_shapes()
         self._repair()
         position.horizon = int(horizon)

@@ -114,6 +114,18 @@ class Member(Struct, omit_defaults=True):
         return (self.oid, self.entry, self.omitted) == (earlier.oid, earlier.entry, earlier.omitted)
 
 
+class Baseline(Struct, array_like=True):
+    """The source's first sight of an unpublished column's values.
+
+    Attributes:
+        lsn: Earlier changes belong to the baseline; 0 until the column has had a value.
+        xid: So do the rows of earlier transactions. It has 64 bits.
+    """
+
+    lsn: int
+    xid: int
+
+
 class Columns(Struct, array_like=True):
     """What a position stores about a table's columns, if the settings hide anything.
 
@@ -126,6 +138,12 @@ class Columns(Struct, array_like=True):
         files: The file numbers of the table or its partitions, if it has an unpublished column.
         versions: In that case, by number, each column's type and the transaction that last altered
             it; 0 while it has a default for older rows, because any rewrite alters such a column.
+        unsampled: The columns that may hold fragments of unpublished ones, and whether each was
+            added rather than converted.
+        baselines: By number, the baseline of each column that the settings hide.
+        accepted: Such columns, each with a published column that may repeat its values.
+        derived: The published columns that held fragments of such columns in their baselines.
+        released: The columns that the settings have published since the last baseline.
     """
 
     is_new: bool
@@ -135,6 +153,11 @@ class Columns(Struct, array_like=True):
     unpublished: dict[int, int] = field(default_factory=dict)
     files: list[int] = field(default_factory=list)
     versions: dict[int, tuple[int, int]] = field(default_factory=dict)
+    unsampled: dict[int, bool] = field(default_factory=dict)
+    baselines: dict[int, Baseline] = field(default_factory=dict)
+    accepted: list[tuple[int, int]] = field(default_factory=list)
+    derived: list[int] = field(default_factory=list)
+    released: list[int] = field(default_factory=list)
 
 
 class Lineage(Struct, omit_defaults=True):
@@ -151,6 +174,7 @@ class Lineage(Struct, omit_defaults=True):
         history: The new and the unpublished columns of each table, by OID.
         patterns: A checksum of the settings that select columns; None before the first look.
         renamed: The permitted names under which ``history`` withholds columns.
+        named: The checksums of the exact names in ``columns`` that some column has had.
     """
 
     origins: dict[str, list[Place]] = field(default_factory=dict)
@@ -163,6 +187,7 @@ class Lineage(Struct, omit_defaults=True):
     history: dict[int, Columns] = field(default_factory=dict)
     patterns: int | None = None
     renamed: list[str] = field(default_factory=list)
+    named: list[int] = field(default_factory=list)
 
     def by_name(self) -> Lineage:
         """The part that remains valid in a database with other OIDs."""

@@ -1,19 +1,24 @@
-"""Compares the first values of a new column with unpublished data, before they are published.
+"""Compares a row with unpublished data, before it is published.
 
-No catalog shows that a statement has copied values. A column counts as a copy if one of its first
-distinctive values is also in an unpublished column, or if that column can no longer be searched.
+No catalog shows that a statement has copied values. A column counts as a copy if:
+
+- it is new, and one of its first distinctive values is also in an unpublished column of any table,
+  or that column can no longer be searched;
+- it is new, and holds fragments of unpublished values of related rows (`has_fragments`);
+- it begins to repeat an unpublished value of its own row (`Repeats`).
 """
 
 from __future__ import annotations
 
-import re
 from hashlib import sha256
 from typing import TYPE_CHECKING, NamedTuple
 
 from streambus_connect._postgres.catalog import read_definition
-from streambus_connect._postgres.columns import COMMON_TYPES
+from streambus_connect._postgres.columns import COMMON_TYPES, UNSAMPLED_TYPES
 from streambus_connect._postgres.connection import identifier
-from streambus_connect._postgres.exclusions import WHOLE
+from streambus_connect._postgres.exclusions import WHOLE, possible_names
+from streambus_connect._postgres.fragments import MATCHES_MIN, has_fragments
+from streambus_connect._postgres.repeats import LENGTH_MIN, SHORT_NUMBER, TEXT_LENGTH_MIN, Repeats
 from streambus_connect.errors import OutageError
 
 if TYPE_CHECKING:
@@ -30,10 +35,7 @@ _VALUES_MAX = 3
 """After so many distinct values without a match, a column is no copy."""
 _ROWS_MAX = 1_000_000
 """How many rows one search reads, in all tables together."""
-_LENGTH_MIN, _TEXT_LENGTH_MIN = 5, 12
-"""The second applies to excluded tables and unlisted columns, which also hold ordinary words."""
 _TEXT_TYPES = (17, 25, 1042, 1043)
-_is_short_number = re.compile(r"-?\d{0,8}(\.\d*)?").fullmatch
 _IS_READABLE = """
     SELECT has_schema_privilege(relnamespace, 'USAGE') AND NOT row_security_active(oid)
     FROM pg_class WHERE oid = {}
@@ -79,6 +81,11 @@ class Probe:
         self._hidden: list[int] = []
         self._lsn = 0
         self.unchecked: dict[int, tuple[str, set[str]]] = {}
+        self._names = [each.name for each in relation.columns]
+        self._published: dict[int, int] = {}  # column numbers by index
+        self._unsampled: dict[int, set[str]] = {}  # the values so far by index
+        self._table = table = publication.catalog.get(relation.oid)
+        self._repeats: Repeats | None = None
         if not (self._exclusions.hide_anything and settings.withhold_new_columns):
             return
         history, key = self._exclusions.history, definition.key_of(relation)
@@ -86,15 +93,75 @@ class Probe:
             number = self._numbers.get(each.name, 0)  # 0 if it was renamed or dropped since
             if each.name in hidden:
                 self._hidden += [index] * (each.name not in key)
-            elif (not number or history.is_unchecked(relation.oid, number)) and not (
-                each.type_oid in COMMON_TYPES
-                or history.is_confirmed(number, f"{relation.schema}.{relation.table}.{each.name}")
+            elif not history.is_confirmed(
+                number, f"{relation.schema}.{relation.table}.{each.name}"
             ):
-                self.unchecked[index] = each.name, set()
-        self._lsn = connection.insert_lsn() if self.unchecked else 0
+                self._published[index] = number = number or self._renamed(each.name)
+                is_new = each.name not in self._numbers or history.is_unchecked(self._oid, number)
+                if is_new and each.type_oid not in COMMON_TYPES:
+                    self.unchecked[index] = each.name, set()
+                if history.is_unsampled(self._oid, number) and each.type_oid not in UNSAMPLED_TYPES:
+                    self._unsampled[index] = set()
+        self._lsn = connection.insert_lsn() if self.unchecked or self._unsampled else 0
+        if table and history.of(table.oid).baselines:
+            columns = self._names, hidden, self._published
+            self._repeats = Repeats(connection, self._exclusions, table, *columns)
+
+    def _renamed(self, name: str) -> int:
+        """The number of the column that had a name in the change; 0 if it was dropped since."""
+        fields = self._table.layout.fields if self._table else []
+        others = (each.number for each in fields if each.name not in self._names)
+        return next((x for x in others if name in possible_names(x, (), self._names, fields)), 0)
+
+    @property
+    def is_needed(self) -> bool:
+        """Whether a further row could show a copy."""
+        has_originals = self._repeats and self._repeats.originals
+        return bool(has_originals or self.unchecked or self._unsampled)
+
+    def stored_copies(self) -> set[str]:
+        """Exclude the columns that stored rows show to be copies, and return their names."""
+        found = self._repeats.in_table() if self._repeats else set()
+        return self._exclude(found)
 
     def copies(self, change: Change) -> set[str]:
         """Exclude the columns that a change shows to be copies, and return their names."""
+        found = self._whole_copies(change) if self.unchecked else set()
+        if self._repeats and (indexes := self._repeats.in_change(change)):
+            found |= self._exclude(indexes)
+        if self._unsampled:
+            found |= self._exclude(set(self._with_fragments(change)))
+        return found
+
+    def _exclude(self, indexes: set[int]) -> set[str]:
+        for index in indexes:
+            self.unchecked.pop(index, None)
+            self._unsampled.pop(index, None)
+            if number := self._published.pop(index):
+                self._exclusions.on_checked(self._oid, number, "")
+        return {self._names[each] for each in indexes}
+
+    def _with_fragments(self, change: Change) -> Iterator[int]:
+        """Take a sample before each of a column's first values."""
+        history, row = self._exclusions.history, change.new or change.old or []
+        is_current = change.op == b"r" or change.lsn >= self._lsn
+        for index, seen in list(self._unsampled.items()):
+            if not (text := row[index]) or text in seen:
+                continue
+            number, is_last = self._published[index], len(seen) >= MATCHES_MIN
+            if is_last and not is_current:  # the samples so far are newer than this change
+                continue
+            seen.add(text)
+            name = next((x for x, y in self._numbers.items() if y == number), None)
+            if not (self._table and name and history.is_unsampled(self._oid, number)):
+                del self._unsampled[index]
+            elif has_fragments(self._connection, self._publication, self._table, number, name):
+                yield index
+            elif is_last:
+                del self._unsampled[index]
+                history.of(self._oid).unsampled.pop(number, None)
+
+    def _whole_copies(self, change: Change) -> set[str]:
         found = set()
         # In an older change, the name may belong to a column that was dropped since.
         is_current = change.op == b"r" or change.lsn >= self._lsn
@@ -102,9 +169,9 @@ class Probe:
             values = {
                 index: text
                 for index, (_, seen) in self.unchecked.items()
-                if len(text := row[index] or "") >= _LENGTH_MIN
+                if len(text := row[index] or "") >= LENGTH_MIN
                 and (is_current or len(seen) < _VALUES_MAX)
-                and not (text in seen or _is_short_number(text))
+                and not (text in seen or SHORT_NUMBER.fullmatch(text))
             }
             if not values:
                 continue
@@ -134,11 +201,11 @@ class Probe:
             for each in (x for x in table.layout.fields if x.type_oid not in COMMON_TYPES):
                 is_hidden = each.number in entry.unpublished and each.name not in table.layout.key
                 if is_hidden and each.number in marks:
-                    yield _Original(table, each.number, marks[each.number], _LENGTH_MIN)
+                    yield _Original(table, each.number, marks[each.number], LENGTH_MIN)
                 elif each.type_oid in _TEXT_TYPES and (
                     is_hidden or (is_secret and history.of(self._oid).is_new)
                 ):
-                    yield _Original(table, each.number, "", _TEXT_LENGTH_MIN)
+                    yield _Original(table, each.number, "", TEXT_LENGTH_MIN)
 
     def _search(self, values: set[str]) -> dict[str, str]:
         """The origin of each value that may be an unpublished one."""

@@ -88,7 +88,7 @@ class Reader:
         self._publication, self._slot, self._position = publication, slot, position
         self.members = Members(settings, context, connection, publication, position)
         self._formats: dict[int, TableFormat | OutboxFormat | None] = {}
-        self._probes: dict[int, Probe] = {}  # of the formats with unchecked columns
+        self._probes: dict[int, Probe] = {}  # of the formats that may contain copies
         self._copies: dict[int, set[str]] = {}  # the columns that they have found
         self._topics: dict[str, str] = {}
         self._tables: dict[str, TableId] = {}  # by topic
@@ -156,6 +156,7 @@ class Reader:
     def _reconcile(self) -> None:
         settings, lineage = self._settings, self._position.lineage
         withheld = [*lineage.aliases, *lineage.renamed]
+        baselines = sum(len(each.baselines) for each in lineage.history.values())
         added = self.members.reconcile(snapshot=settings.snapshot)
         prefix, selected = settings.topic_prefix or self._context.name, self._publication.tables
         for name in selected.keys() & self._position.tables.keys() - self._topics.keys():
@@ -168,7 +169,8 @@ class Reader:
             )
             found = self._definitions.by_name.items()
             self._defined = {self._publication.topic(name): each for name, each in found}
-        if [*lineage.aliases, *lineage.renamed] != withheld or (added and withheld):
+        is_guarded = sum(len(each.baselines) for each in lineage.history.values()) > baselines
+        if [*lineage.aliases, *lineage.renamed] != withheld or (added and withheld) or is_guarded:
             self._formats.clear()
         paused = {x.oid for x in self._publication.tables.values() if x.name in self.members.paused}
         for oid, lsn in self._omitted_until.items():
@@ -299,11 +301,12 @@ class Reader:
                     backlog.changes = count
                     if message.oid == backlog.oid and isinstance(form, OutboxFormat):
                         form.add(self._batch, message, b"")
-                elif isinstance(message, (Begin, Commit, Keepalive)) and message.lsn > backlog.lsn:
-                    if type(message) is not Keepalive or not is_inside:
-                        backlog.lsn, backlog.changes, count = message.lsn, 0, 0
-                if isinstance(message, (Begin, Commit)):
-                    is_inside = type(message) is Begin
+                elif isinstance(message, (Begin, Commit)) or (
+                    type(message) is Keepalive and not is_inside
+                ):
+                    is_inside, count = type(message) is Begin, 0
+                    if message.lsn > backlog.lsn:
+                        backlog.lsn, backlog.changes = message.lsn, 0
                 if self._batch.is_full:
                     yield
                 if (backlog.lsn, backlog.changes) >= end:
@@ -342,7 +345,11 @@ class Reader:
                     if omitted_until and form and commit[0] < omitted_until.get(message.oid, 0):
                         self.members.miss(form.name, "omitted")
                         form = None
-                    if form and message.oid in self._unrepeatable and self._skips(message.oid, form):
+                    if (
+                        form
+                        and message.oid in self._unrepeatable
+                        and self._skips(message.oid, form)
+                    ):
                         form = None
                     position.changes, position.last_commit = count, commit
                     if form:
@@ -372,13 +379,13 @@ class Reader:
             yield
 
     def _checked_format(self, change: Change) -> TableFormat | OutboxFormat | None:
-        """The format of a change, without the new columns that it shows to be copies."""
+        """The format of a change, without the columns that it shows to be copies."""
         oid, probe = change.oid, self._probes[change.oid]
         if found := probe.copies(change):
             self._copies.setdefault(oid, set()).update(found)
             self._reconcile()
             self._formats[oid] = self._format(self._relations[oid])
-        elif not probe.unchecked:
+        elif not probe.is_needed:
             del self._probes[oid]
         return self._formats[oid]
 

@@ -198,8 +198,6 @@ class Round:
         hidden = self._exclusions.hidden(
             table.oid, table.name, ((x.number, x.name) for x in columns)
         )
-        if self._exclusions.revealed(table.name, hidden.intersection(key)):
-            raise OutageError(f"{table.name} had another key, so its copy needs a newer snapshot")
         columns = [
             x for x in columns if x.name in key or (table.lists(x.name) and x.name not in hidden)
         ]
@@ -215,11 +213,15 @@ class Round:
             definition,
             types,
         )
-        form, probe = format_without(hidden), self._probe(relation, definition, hidden)
+        probe = self._probe(relation, definition, hidden)
+        hidden |= probe.stored_copies()
+        if self._exclusions.revealed(table.name, hidden.intersection(key)):
+            raise OutageError(f"{table.name} had another key, so its copy needs a newer snapshot")
+        form = format_without(hidden)
 
         def add_checked(batch: Batch, change: Change, stamp: bytes) -> None:
             nonlocal form
-            if probe.unchecked and (found := probe.copies(change)):
+            if probe.is_needed and (found := probe.copies(change)):
                 hidden.update(found)
                 form = format_without(hidden)
                 if self._exclusions.revealed(table.name, found.intersection(key)):
@@ -231,7 +233,7 @@ class Round:
         facts = [
             (x.name, x.type_oid, x.modifier, x.collation, types[x.name].labels) for x in ordered
         ]
-        add = add_checked if probe.unchecked else form.add
+        add = add_checked if probe.is_needed else form.add
         return self._copy_rows(table, batch, types, key, ascii(facts), add)
 
     def _abandon(self, table: Table) -> None:
