@@ -546,6 +546,31 @@ def test_dated_rotations_are_read_in_order(tail, pause, name, compression):
     assert not tail.states()
 
 
+@pytest.mark.parametrize(
+    "ages",
+    [
+        {"3.gz": 3, "2.gz": 1, "1": 2},
+        {"8.gz": 4, "9.gz": 3, "10.gz": 1, "11": 2},
+        {"3": 3, "2": 2, "1.gz": 1},
+    ],
+    ids=["compressed late", "ascending", "compression was turned on"],
+)
+def test_numbered_rotations_are_read_in_order(tail, pause, ages):
+    append(b"0\n")
+    os.utime(LOG, (time.time() - 60,) * 2)
+    assert tail.lines() == [b"0"]
+    pause()
+    now = time.time()
+    for suffix, age_s in ages.items():
+        append(f"{suffix}\n".encode())
+        path, data = Path(f"{LOG}.{suffix}"), LOG.read_bytes()
+        path.write_bytes(gzip.compress(data) if suffix.endswith(".gz") else data)
+        os.utime(path, (now - age_s,) * 2)
+        LOG.unlink()
+    append(b"new\n")
+    assert tail.lines() + tail.lines() + tail.lines() == [*map(str.encode, ages), b"new"]
+
+
 def test_rotations_with_truncated_times_are_read_once(tail, pause):
     second = int(time.time()) - 60
     append(b"0\n")

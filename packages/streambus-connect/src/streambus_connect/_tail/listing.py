@@ -8,6 +8,7 @@ import re
 import stat
 from contextlib import suppress
 from fnmatch import fnmatchcase
+from itertools import pairwise
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -94,13 +95,23 @@ def is_older(path: str, status: os.stat_result, time_ns: int) -> bool:
 
 
 def in_rotation_order(files: dict[str, os.stat_result]) -> dict[str, os.stat_result]:
-    """Sort by modification time. Compressed files come first if their dated names confirm that.
+    """Sort by modification time. Compressed files come first if their names confirm that.
 
     The kubelet compresses a file at the next rotation, which makes it newer than its successor.
+    Dates ascend. Numbers descend as in logrotate, unless three files show that they ascend.
     """
     by_time = sorted(files, key=lambda path: files[path].st_mtime_ns)
     by_kind = sorted(by_time, key=lambda path: not path.endswith(COMPRESSED))
-    is_confirmed = by_kind == sorted(files) and all(_YEAR.search(Path(x).name) for x in files)
+    names = [plain_name(Path(each).name) for each in by_kind]
+    if all(map(_YEAR.search, names)):
+        is_confirmed = by_kind == sorted(files)
+    else:
+        numbers = [list(map(int, re.findall(r"\d+", each))) for each in names]
+        steps = list(pairwise(numbers))
+        ascends = len(steps) > 1 and all(x < y for x, y in steps)
+        is_confirmed = not any(map(_YEAR.search, names)) and (
+            ascends or all(x > y for x, y in steps)
+        )
     return {path: files[path] for path in (by_kind if is_confirmed else by_time)}
 
 
