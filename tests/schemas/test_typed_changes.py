@@ -4,6 +4,7 @@ import datetime as dt
 import itertools
 import json
 from decimal import Decimal
+from enum import Enum
 from typing import Annotated, Literal
 from uuid import UUID
 
@@ -262,6 +263,15 @@ def test_a_worker_stops_at_a_member_that_its_type_lacks(bus, kind, known, added)
 MAIL, SMS, FAX = (make_model("pydantic", each, kind=Literal[each]) for each in ("M", "S", "F"))
 
 
+def state(symbols):
+    return Enum("State", {each: each for each in symbols})
+
+
+def job(name="Job", **fields):
+    fields = {key: each if type(each) is tuple else (each, ...) for key, each in fields.items()}
+    return pydantic.create_model(name, **fields)
+
+
 @pytest.mark.parametrize(
     ("kind", "library", "narrow", "wide", "value"),
     [
@@ -286,10 +296,49 @@ def test_senders_with_fewer_members_deploy_in_any_order(bus, kind, library, narr
 
 
 @pytest.mark.parametrize(
-    ("narrow", "wide"),
-    [(MAIL | FAX, MAIL | SMS | FAX), (dt.date, dt.date | dt.datetime), (Colour, Colour | None)],
+    ("narrow", "wide", "value"),
+    [
+        (Literal["a"], Literal["a", "b"], "a"),
+        (state("ab"), state("abc"), "b"),
+        (state("cb"), state("abc"), "c"),
+        (dict[str, state("c")] | None, dict[str, state("abc")] | None, {"k": "c"}),
+        (MAIL | FAX, MAIL | SMS | FAX, {"kind": "F"}),
+        (job("Inner", to=state("b")), job("Inner", n=(int, 7), to=state("ab")), {"to": "b"}),
+    ],
 )
-def test_avro_sender_is_refused_if_its_branches_have_other_indexes(bus, narrow, wide):
+def test_avro_senders_that_lack_members_and_fields_deploy_in_any_order(bus, narrow, wide, value):
+    last = (SMS, SMS(kind="S"))  # the wide union defines this type before this field does
+    models = (
+        job(due=narrow, last=last),
+        job(due=narrow, note=(str, "none"), last=last),
+        job(first=(wide | None, None), due=wide, note=(str, "none"), last=last),
+    )
+    for deployments in itertools.permutations(models):
+        bus.new_topic()
+        for model in deployments * 2:
+            with Producer(bus.broker.address) as producer:
+                producer.send(Topic(bus.name, value=Avro(model)), model(due=value))
+        assert len(bus.registry.get_versions(bus.subject)) == 3
+        for model in models:
+            read = bus.values(Avro(model))
+            assert read == [model(due=value)] * 6
+            assert [each.model_fields_set for each in read] == [{"due"}] * 6
+
+
+def test_avro_sender_that_lacks_a_member_must_still_keep_the_level_and_the_types(bus):
+    wide = job(id=int, due=state("ab"))
+    bus.send(Avro(wide), wide(id=1, due="a"))
+    bus.registry.set_compatibility(bus.subject, "FULL")
+    for model in (job(due=state("a")), job(id=str, due=state("a")), job(id=int, due=state("ac"))):
+        with pytest.raises(IncompatibleSchemaError):
+            bus.send(Avro(model), model(id="1", due="a"))
+    assert bus.registry.get_versions(bus.subject) == [1]
+
+
+@pytest.mark.parametrize(
+    ("narrow", "wide"), [(dt.date, dt.date | dt.datetime), (Colour, Colour | None)]
+)
+def test_avro_sender_is_refused_if_it_lacks_a_whole_union(bus, narrow, wide):
     narrow, wide = order("pydantic", narrow), order("pydantic", wide)
     bus.send(Avro(narrow), narrow(due=[]))
     bus.send(Avro(wide), wide(due=[]))

@@ -3,6 +3,7 @@
 After a rollback, or when a kind of job is retired, a class has fewer enum members, union branches
 or optional fields than its subject's newest version. It cannot follow that version, but its records
 are valid under it. Apart from such omissions and from annotations, the schemas must be equal.
+Avro writes fields and members by position, so there a version may have to be `aligned` first.
 """
 
 from __future__ import annotations
@@ -32,7 +33,66 @@ def is_subset(own: Schema, registered: Schema) -> bool:
             if any(each not in allowed for each in single_values(found)):
                 return False
     roots = json.loads(own.text), json.loads(registered.text)
-    return _is_avro_subset(*roots) if own.kind == "AVRO" else _JsonSchemas(*roots).is_subset(*roots)
+    if own.kind != "AVRO":
+        return _JsonSchemas(*roots).is_subset(*roots)
+    own_types, other_types = map(_avro_types, roots)
+    return all(_is_avro_subset(each, other_types.get(name)) for name, each in own_types.items())
+
+
+def aligned(own: Schema, registered: Schema) -> Schema:
+    """Rearrange a registered Avro schema for the bytes of a derived one; `is_subset` must follow.
+
+    The result has only the fields of ``own``. It keeps all symbols and branches, with those of
+    ``own`` first, so it can read the registered schema's records.
+    """
+    own_types, undefined = (_avro_types(json.loads(each.text)) for each in (own, registered))
+
+    def align(node: Any, model: Any) -> Any:
+        if isinstance(node, str) and node in undefined:  # the first use defines a named type
+            node, model = undefined.pop(node), own_types.get(node)
+        if not isinstance(model, type(node)):
+            model = node
+        if isinstance(node, list):
+            have, wanted = ({_branch_name(e): e for e in each} for each in (node, model))
+            return [align(have[name], wanted.get(name)) for name in wanted | have if name in have]
+        if not isinstance(node, dict):
+            return node
+        if "fields" in node:
+            types = {each["name"]: each["type"] for each in node["fields"]}
+            kept = (each for each in model.get("fields", ()) if each["name"] in types)
+            fields = [each | {"type": align(types[each["name"]], each["type"])} for each in kept]
+            return node | {"fields": fields}
+        if "symbols" in node:
+            first = [each for each in model.get("symbols", ()) if each in node["symbols"]]
+            return node | {"symbols": list(dict.fromkeys(first + node["symbols"]))}
+        return node | {k: align(node[k], model.get(k)) for k in ("items", "values") if k in node}
+
+    return registered._replace(text=json.dumps(align(undefined[""], own_types[""])))
+
+
+def _branch_name(branch: Any) -> str:
+    return str(branch["type"] if isinstance(branch, dict) else branch)
+
+
+def _avro_types(root: Any) -> dict[str, Any]:
+    """The named types of a schema, and its root as ``""``. They refer to each other by name."""
+    types: dict[str, Any] = {}
+
+    def visit(node: Any) -> Any:
+        if isinstance(node, list):
+            return list(map(visit, node))
+        if not isinstance(node, dict):
+            return node
+        node = node | {
+            k: visit(node[k]) for k in ("fields", "type", "items", "values") if k in node
+        }
+        if node.get("type") not in ("record", "enum", "fixed"):
+            return node
+        types[node["name"]] = node
+        return node["name"]
+
+    types[""] = visit(root)
+    return types
 
 
 def _is_avro_subset(own: Any, other: Any, key: str = "") -> bool:

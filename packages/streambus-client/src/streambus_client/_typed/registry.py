@@ -8,8 +8,8 @@ from urllib.parse import quote
 
 from streambus_client._admin.schemas import request_schemas
 from streambus_client._codecs.base import Schema, SchemaCodec
-from streambus_client._codecs.evolution import misread_fields, with_outline
-from streambus_client._codecs.subsets import is_subset
+from streambus_client._codecs.evolution import misread_fields, stored_outline, with_outline
+from streambus_client._codecs.subsets import aligned, is_subset
 from streambus_client._network.operations import RetryDeadline
 from streambus_client.errors import (
     ClientError,
@@ -19,6 +19,7 @@ from streambus_client.errors import (
 )
 
 if TYPE_CHECKING:
+    from streambus_client._codecs.base import Outline
     from streambus_client._network.operations import Operation, Session
 
 MAGIC = b"\0"
@@ -42,6 +43,11 @@ def register(
         return (yield from _register_exact(session, subject, codec, deadline))
     except IncompatibleSchemaError as error:
         if frame := (yield from _find_superset(session, subject, codec, deadline)):
+            session.warn(
+                f"writing with the wider schema {int.from_bytes(frame)} of subject {subject!r},"
+                " because the declared type cannot be a new version; consumers with this type may"
+                " not read all records"
+            )
             return frame
         error.add_note(
             "keep the former fields and members, and give new fields a default; or, once no reader"
@@ -53,18 +59,26 @@ def register(
 def _find_superset(
     session: Session, subject: str, codec: SchemaCodec[Any], deadline: float
 ) -> Operation[bytes | None]:
-    """Return the frame of the newest version that describes all values of a codec's class."""
+    """Return the frame of the newest version that describes all values of a codec's class.
+
+    If an Avro version would do so with other positions, this registers such a copy of it.
+    """
     if codec._schema is None or (outline := codec._class_outline()) is None:
         return None
     own, path = with_outline(codec._schema, outline), f"{_path(subject)}/versions"
-    for number in reversed((yield from _call(session, "GET", path, None, deadline))):
+    versions, copies = (yield from _call(session, "GET", path, None, deadline)), []
+    for number in reversed(versions):
         found = yield from _call(session, "GET", f"{path}/{number}", None, deadline)
-        if is_subset(own, Schema(found.get("schemaType", "AVRO"), found["schema"])):
-            session.warn(
-                f"writing with version {number} of subject {subject!r}, because the declared type"
-                " cannot be a new version; consumers with this type may not read all records"
-            )
+        if is_subset(own, registered := Schema(found.get("schemaType", "AVRO"), found["schema"])):
             return _frame(found)
+        if own.kind == registered.kind == "AVRO" and not found.get("references"):
+            copies.append(aligned(own, registered))
+    for copy in (each for each in copies if is_subset(own, each)):
+        earlier = yield from _versions_to_read(session, subject, versions, deadline)
+        with suppress(IncompatibleSchemaError):
+            _check_readable(earlier, copy, stored_outline(copy), codec)
+            body = yield from _request_body(session, copy, deadline)
+            return _frame((yield from _call(session, "POST", path, body, deadline)))
     return None
 
 
@@ -91,12 +105,19 @@ def _register_exact(
                 yield from _find(session, subject, [with_outline(schema, stored)], deadline)
             ):
                 return frame
-        for number, old in earlier.items():
-            if problems := "; ".join(misread_fields(old, schema, outline, codec._outline_of)):
-                detail = f"the new type cannot read all records of version {number}: {problems}"
-                raise IncompatibleSchemaError(_INCOMPATIBLE, detail)
+        _check_readable(earlier, schema, outline, codec)
     body = yield from _request_body(session, with_outline(schema, stored), deadline)
     return _frame((yield from _call(session, "POST", f"{path}/versions", body, deadline)))
+
+
+def _check_readable(
+    earlier: dict[int, Schema], new: Schema, outline: Outline | None, codec: SchemaCodec[Any]
+) -> None:
+    for number, old in earlier.items():
+        fields = misread_fields(old, new, outline, codec._outline_of)
+        if old.kind == new.kind and (problems := "; ".join(fields)):
+            detail = f"the new type cannot read all records of version {number}: {problems}"
+            raise IncompatibleSchemaError(_INCOMPATIBLE, detail)
 
 
 def _frame(version: dict[str, Any]) -> bytes:
