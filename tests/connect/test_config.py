@@ -179,3 +179,26 @@ def test_storage_key_with_a_line_end_is_refused(load):
             "[sinks.a]\ntype = 'files'\ntopics = ['t']\npath = 's3://b'\n"
             'storage_options.access_key_id = "key\\n"'
         )
+
+
+@pytest.mark.parametrize(
+    ("kind", "table", "key", "value"),
+    [
+        ("sink", {"type": "files"}, "path", "~/lake"),
+        ("sink", {"type": "http"}, "url", "${file:~/url}"),
+        ("sink", {"type": "http", "url": "https://127.0.0.1"}, "ca_file", "~/ca.pem"),
+        ("source", {"type": "tail"}, "paths", ["~no-such-user/*.log"]),
+        ("source", {"type": "tail", "paths": ["a"]}, "rotated_folders", ["~/old"]),
+    ],
+)
+def test_path_without_a_home_names_its_setting(tmp_path, monkeypatch, kind, table, key, value):
+    monkeypatch.delenv("HOME", raising=False)
+    monkeypatch.setattr("pwd.getpwuid", {}.__getitem__)
+    table = table | {key: value} | ({"topics": ["t"]} if kind == "sink" else {"topic": "t"})
+
+    def check():
+        connector = load_connector(Section(kind, "a", str(tmp_path), table))
+        connector.plugin(connector.settings, connector.context(None)).check_settings()
+
+    with pytest.raises(ConfigError, match=f"{key} has a path with ~"):
+        check()

@@ -12,7 +12,6 @@ import time
 from base64 import b64decode, b64encode
 from contextlib import closing, suppress
 from dataclasses import dataclass, field
-from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, Literal
 from urllib.parse import quote, unquote_to_bytes
 
@@ -22,6 +21,7 @@ from urllib3.connection import HTTPConnection, HTTPSConnection
 from urllib3.exceptions import HTTPError
 
 from streambus_client import RetryAfter, decode_payloads
+from streambus_connect._config.options import expand_home
 from streambus_connect._plugin import Context, Finding, RecordSink
 from streambus_connect._refusal import RefusalError
 from streambus_connect._rows.reader import RowReader
@@ -194,7 +194,9 @@ class HttpSink(RecordSink):
         self._headers |= {name.lower(): value for name, value in settings.headers.items()}
         self._options: dict[str, Any] = {"timeout": settings.timeout_ms / 1000}
         if settings.ca_file:
-            self._options["ca_certs"] = str(context.folder / Path(settings.ca_file).expanduser())
+            self._options["ca_certs"] = str(
+                context.folder / expand_home("ca_file", settings.ca_file)
+            )
         self._pool = urllib3.connection_from_url(settings.url, maxsize=1000, **self._options)
         self._pool.ConnectionCls = _TlsConnection if self._url.scheme == "https" else _Connection
 

@@ -26,6 +26,7 @@ from streambus_connect._config.options import (
     RecordSinkOptions,
     SinkOptions,
     SourceOptions,
+    expand_home,
 )
 from streambus_connect._config.secrets import find_secrets, redact, without_names
 from streambus_connect._plugin import Context, RecordSink, Sink, Source
@@ -126,7 +127,7 @@ def _expand(key: str, value: Any, section: Section, secrets: set[str]) -> Any:
             return match[0][1:]
         if is_file := name.startswith("file:"):
             try:
-                text = read_secret(section.folder / Path(name.removeprefix("file:")).expanduser())
+                text = read_secret(section.folder / expand_home(key, name.removeprefix("file:")))
             except (OSError, InputError) as error:
                 raise ConfigError(key, f"refers to an unreadable file: {error}") from error
         elif not re.fullmatch(r"[\w.-]+", name):  # a shell's default value may be a secret

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from dataclasses import dataclass, field
 from fnmatch import fnmatchcase
+from pathlib import Path
 from typing import Annotated, Any, Literal
 
 from msgspec import Meta
@@ -32,6 +33,15 @@ def check_topic_name(key: str, name: str) -> None:
             "is not a valid topic name; use 1 to 249 of the characters a-z A-Z 0-9 . _ -,"
             f" without the prefixes __ and {INTERNAL_PREFIX}",
         )
+
+
+def expand_home(key: str, path: str) -> Path:
+    """Replace a leading ``~`` or ``~user`` in a setting; raise `ConfigError` if it is unknown."""
+    try:
+        return Path(path).expanduser()
+    except RuntimeError as error:
+        problem = "has a path with ~, but that home directory is unknown; use an absolute path"
+        raise ConfigError(key, problem) from error
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -5,13 +5,13 @@ from __future__ import annotations
 from abc import abstractmethod
 from base64 import b64encode
 from datetime import datetime, timedelta
-from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import pyarrow as pa
 
 from streambus_client import RecordColumns
 from streambus_client.stores.options import parse_options
+from streambus_connect._config.options import expand_home
 from streambus_connect._lake.columns import Rules
 from streambus_connect._lake.evolution import walk, with_declared, with_written
 from streambus_connect._lake.scalars import EPOCH, declared_field
@@ -96,7 +96,7 @@ class LakeSink(Sink):
     def _open(self, path: str) -> Folder | Bucket:
         if "://" in path:
             return Bucket(path.rstrip("/"), parse_options(self.settings.storage_options))
-        return Folder(self.context.folder / Path(path).expanduser())
+        return Folder(self.context.folder / expand_home("path", path))
 
     def _columns(self, stored: Any, batches: list[RecordColumns]) -> tuple[Any, Rules]:
         """Extend the stored columns by the declared ones, and then by the records' schemas."""

@@ -10,13 +10,12 @@ import time
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import lru_cache
-from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Literal
 
 from msgspec import Meta
 
 from streambus_client.errors import NotAllowedError, TopicNotFoundError
-from streambus_connect._config.options import check_topic_name
+from streambus_connect._config.options import check_topic_name, expand_home
 from streambus_connect._plugin import (
     Context,
     Finding,
@@ -36,6 +35,7 @@ from streambus_connect.errors import ConfigError, FatalError, GapError, OutageEr
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
+    from pathlib import Path
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -103,10 +103,12 @@ class TailSource(Source):
     def __init__(self, settings: TailSettings, context: Context) -> None:
         super().__init__(settings, context)
         folder = glob.escape(str(context.folder))
-        self._patterns = [str(folder / Path(each).expanduser()) for each in settings.paths]
+        self._patterns = [str(folder / expand_home("paths", each)) for each in settings.paths]
         # Each scan repeats its warnings, and the context remembers only a few.
         report = lru_cache(10_000)(lambda each: context.warn(f"{each.problem}; {each.remedy}"))
-        self._folders = [str(Path(each).expanduser()) for each in settings.rotated_folders]
+        self._folders = [
+            str(expand_home("rotated_folders", each)) for each in settings.rotated_folders
+        ]
         self._tracker = Tracker(self._patterns, self._folders, report)
         rule = settings.multiline_rule()
         self._joiner = rule and Joiner(rule, self._tracker)
