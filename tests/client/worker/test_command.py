@@ -196,6 +196,12 @@ def test_mistyped_queue_or_topic_stops_the_worker_and_creates_nothing(site):
         assert [each.name for each in admin.list_groups()] == ["mail"]
 
 
+def test_only_queue_keeps_an_equals_sign_in_its_name_with_a_warning(site):
+    assert site.start("--queue mail=jobs --no-create").wait(60) == 5
+    assert "queue 'mail=jobs'" in site.log()
+    assert "to join 'mail', omit --topic and pass --queue mail=jobs\n" in site.log()
+
+
 def test_bloated_or_old_child_is_replaced_between_jobs(site):
     site.send("leak", "leak", "a", "b", "c", "d")
     site.start(f"{QUEUE} --child-memory-max 125MiB --child-jobs-max 3 --memory-limit 100MiB")

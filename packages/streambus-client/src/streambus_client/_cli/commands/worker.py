@@ -194,8 +194,13 @@ def worker(
 def _parse_queues(queues: list[str], topics: list[str]) -> tuple[dict[str, list[str]], list[str]]:
     """Return the topics of each queue, and those that the command line assigns to none."""
     if topics and len(set(queues)) == 1:
-        if "=" in queues[0]:
-            print_message(f"with --topic, all of {queues[0]!r} is the name of the queue")
+        name, separator, listed = queues[0].partition("=")
+        if separator:  # release 0.8.0 joins a queue of this name
+            together = ",".join(dict.fromkeys(filter(None, [*listed.split(","), *topics])))
+            print_message(
+                f"warning: with --topic, all of {queues[0]!r} is the name of the queue; to join"
+                f" {name!r}, omit --topic and pass --queue {name}={together}"
+            )
         return {queues[0]: topics}, []
     found: dict[str, list[str]] = {}
     for text in queues:
