@@ -19,7 +19,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from bench.report import BENCH, Report, at_most, compare, interleave, ratio_at_most
+from bench.report import BENCH, Report, at_most, compare, interleave, ratio_at_least, ratio_at_most
 from bench.versions.environments import PROGRAMS, VersionProcess
 
 if TYPE_CHECKING:
@@ -39,6 +39,11 @@ _ROWS: tuple[tuple[str, str, str, Target | None], ...] = (
     ("idle", "idle CPU per second, single broker", "ms", at_most(8)),
     ("idle_of_three", "idle CPU per second, each of three brokers", "ms", at_most(8)),
 )
+_WORKER_ROWS = (
+    ("worker", "streambus worker, empty jobs", "jobs/s", ratio_at_least(0.85)),
+    ("worker_queues", "streambus worker, two queues (0.8.0: one)", "jobs/s", ratio_at_least(0.85)),
+)
+"""These need 0.8.0 or later, so they run only if ``--only`` names them."""
 
 
 def _install(commit: str, directory: Path) -> str:
@@ -87,7 +92,7 @@ def main(arguments: list[str]) -> int:
     parser.add_argument("--commit", default=SINGLE_BROKER, help="the version to compare with")
     parser.add_argument("--python", help="an interpreter with that version; created by default")
     parser.add_argument("--repeats", type=int, default=7, help="rounds of each measurement")
-    parser.add_argument("--only", nargs="+", choices=[each[0] for each in _ROWS])
+    parser.add_argument("--only", nargs="+", choices=[each[0] for each in _ROWS + _WORKER_ROWS])
     parser.add_argument("--record", action="store_true", help="save the results for the README")
     parser.add_argument("--strict", action="store_true", help="exit 1 if a target is missed")
     options = parser.parse_args(arguments)
@@ -97,7 +102,7 @@ def main(arguments: list[str]) -> int:
         options={"repeats": options.repeats, "commit": options.commit},
     )
     with both_versions(options.commit, options.python) as sides:
-        for name, what, unit, target in _ROWS:
+        for name, what, unit, target in _ROWS + _WORKER_ROWS if options.only else _ROWS:
             if options.only is None or name in options.only:
                 contenders = {
                     key: partial(several["one core" in what].measure, name)

@@ -15,6 +15,8 @@ import tempfile
 import time
 from functools import cache
 from http.client import HTTPConnection
+from importlib.util import find_spec
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 if "--one-core" in sys.argv:  # there, neighbours weigh less; clients look for cores as they load
@@ -30,6 +32,12 @@ if TYPE_CHECKING:
 _SETTLE_S, _IDLE_S = 5.0, 8.0
 _CALLS = 1_500
 _RECORDS = 200_000
+_JOBS = 20_000
+_HANDLER = """import os
+journal = os.open("journal", os.O_WRONLY | os.O_APPEND)
+def handle(record):
+    os.write(journal, b".")
+"""
 _UNTIL_THE_END = contextlib.ExitStack()
 _VALUE = b"v" * 100
 
@@ -129,6 +137,39 @@ def fetch_us() -> float:
             return _round_trips_us(lambda: reader.poll(1))
 
 
+def worker_jobs_per_s(queue_count: int) -> float:
+    """Two children drain a backlog of empty jobs; the first tenth is not timed."""
+    if find_spec("streambus_client._worker.sources") is None:  # this version serves only one queue
+        queue_count = 1
+    with _brokers(1, "--http", "off") as [(_, address)], tempfile.TemporaryDirectory() as folder:
+        Path(folder, "jobs.py").write_text(_HANDLER, "ascii")
+        (journal := Path(folder, "journal")).touch()
+        command = [sys.executable, "-m", "streambus_client", "worker", "jobs:handle"]
+        command += ["-b", address, "--processes", "2"]
+        with Admin(address) as admin, Producer(address) as producer:
+            for name in (f"jobs-{number}" for number in range(queue_count)):
+                command += ["--queue", name, "--topic", name]
+                admin.create_topic(name, partitions=1)
+                admin.create_queue(name, name)
+                for _ in range(_JOBS // 100 // queue_count):
+                    producer.submit_many(name, [b"[0]"] * 100)
+                    producer.flush()
+
+        def wait_for(count: int) -> tuple[int, float]:
+            while (done := journal.stat().st_size) < count:
+                if worker.poll() is not None:
+                    raise RuntimeError("the worker has ended")
+                time.sleep(0.01)
+            return done, time.perf_counter()
+
+        with subprocess.Popen(command, cwd=folder, stderr=subprocess.DEVNULL) as worker:
+            try:
+                (first, began_s), (last, ended_s) = wait_for(_JOBS // 10), wait_for(_JOBS)
+            finally:
+                worker.terminate()
+        return (last - first) / (ended_s - began_s)
+
+
 def _idle_ms(count: int) -> float:
     """Processor time of an idle broker, in ms a second: the mean of all."""
     with _brokers(count, "--http", "127.0.0.1:0") as running:
@@ -176,6 +217,8 @@ MEASUREMENTS: dict[str, Callable[[], float]] = {
     "ready": ready_s,
     "send": send_us,
     "fetch": fetch_us,
+    "worker": lambda: worker_jobs_per_s(1),
+    "worker_queues": lambda: worker_jobs_per_s(2),
     "idle": lambda: _idle_ms(1),
     "idle_of_three": lambda: _idle_ms(3),
 }
