@@ -3,6 +3,8 @@
 import asyncio
 from collections import Counter
 from contextlib import AsyncExitStack, asynccontextmanager
+from itertools import groupby
+from statistics import median
 
 import pytest
 
@@ -58,6 +60,15 @@ def test_queues_with_backlogs_take_turns_and_an_empty_one_costs_nothing(job_s, o
             assert all(6 <= started.count(each) <= 8 for each in "abc"), started
 
     simulate(scenario, brokers=1)
+
+
+@simulated(brokers=1)
+async def test_queues_of_very_short_jobs_run_a_few_in_each_turn(world):
+    async with worker(world, 1, dict.fromkeys("ab", 0.0012)) as (started, _):
+        await asyncio.gather(*(send(world, each, 150) for each in "ab"))
+        await asyncio.sleep(2)
+        turns = [len(list(jobs)) for _, jobs in groupby(started[100:200])]
+        assert 3 <= median(turns) <= max(turns) <= 7, turns
 
 
 @simulated(brokers=1)

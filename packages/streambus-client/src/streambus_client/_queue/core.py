@@ -368,7 +368,9 @@ class QueueCore:
         """
         if task is None:
             return self._begin_task(run, worker, now)
-        if run.batch_size == 1 and task.records and not (run.stopping or run.idle or self.slots):
+        has_turn = now < run.turn_ends_at and task in run.active and not run.stopping
+        may_continue = has_turn if self.slots else not (run.stopping or run.idle)
+        if may_continue and run.batch_size == 1 and task.records:
             delivery, offset, active = task.deliveries[0], task.records[0][2], run.active
             started, accepted = delivery.started, delivery.outcomes.get(ACCEPT)
             has_next = len(delivery.unstarted) > 1 and now < delivery.expires_at
@@ -381,6 +383,10 @@ class QueueCore:
                 started[record[2]] = active[task] = now
                 return task
         self.end_task(run, task, now)
+        has_backlog = has_turn and self.ledger.unstarted_count > run.batch_size
+        if has_backlog and (task := self.ledger.take(run.batch_size, now)):
+            run.active[task] = now
+            return task
         return self._begin_task(run, worker, now)
 
     def _begin_task(self, run: Run, worker: Waiter, now: float) -> QueueTask | None:

@@ -94,6 +94,7 @@ class Run:
         failure: The error that ends the run.
         checked_attempts: The group's ``attempts_max`` that ``retry`` was last compared with.
         thread_id: The thread that waits for the workers.
+        turn_ends_at: Until this time, a worker may keep a shared slot for its next task.
     """
 
     def __init__(self, options: RunOptions) -> None:
@@ -105,6 +106,7 @@ class Run:
         self.stopping = False
         self.failure: BaseException | None = None
         self.checked_attempts = self.thread_id = 0
+        self.turn_ends_at = -math.inf
 
     @property
     def free_count(self) -> int:

@@ -8,6 +8,7 @@ Rules:
     3. That queue gets a short time to fetch again, so a nearer broker's queue cannot starve it.
     4. A queue that does not wait fetches even without a free slot, to learn whether it has records.
     5. A queue that has just started a task keeps its share until such a fetch could have returned.
+    6. It also keeps its slots for `_TURN_S`, because passing one on costs more than a short task.
 """
 
 from __future__ import annotations
@@ -23,6 +24,7 @@ if TYPE_CHECKING:
     from streambus_client._queue.demand import Run
 
 _FETCH_S = 0.01
+_TURN_S = 0.008
 
 
 class Slots:
@@ -43,8 +45,12 @@ class Slots:
         return run in self._waiting
 
     def share(self) -> float:
-        """The number of slots that a queue with a backlog can expect."""
-        return self._count / max(sum(bool(e.active) or e in self._waiting for e in self._wakes), 1)
+        """The number of slots for which a queue with a backlog should prefetch.
+
+        Twice its fair share halves its fetches, and its records still start well within `HOLD_S`.
+        """
+        busy_count = sum(bool(each.active) or each in self._waiting for each in self._wakes)
+        return self._count / max(busy_count / 2, 1)
 
     def demand(self, run: Run) -> int:
         """The number of tasks for which a run should fetch records."""
@@ -61,7 +67,7 @@ class Slots:
     def on_start(self, run: Run, now: float) -> None:
         """Note that a run has used the slot that it requested."""
         del self._waiting[run]
-        self._fetching[run] = now
+        self._fetching[run], run.turn_ends_at = now, now + _TURN_S
 
     def offer(self, now: float) -> None:
         """Wake the runs whose turn has come. Call this after a task has begun or ended."""

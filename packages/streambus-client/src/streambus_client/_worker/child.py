@@ -9,14 +9,14 @@ import socket
 import sys
 import threading
 from contextlib import ExitStack, suppress
+from select import POLLIN, poll
 from typing import Any
 
 from streambus_client._worker.application import Application, describe_load_error
 from streambus_client._worker.lifecycle import Lifecycle
-from streambus_client._worker.messages import LENGTH, Report, decode, encode
+from streambus_client._worker.messages import LENGTH, READ_BYTES, SUCCESS, Report, decode, encode
 from streambus_client.runtime.children import die_with_parent, prepare_child
 
-_FIRST_READ_BYTES = 16_384
 _STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM)
 
 
@@ -71,18 +71,21 @@ def _set_up_signals() -> None:
 
 
 def _serve(channel: socket.socket, lifecycle: Lifecycle) -> None:
+    readable = poll()
+    readable.register(channel, POLLIN)
     while lifecycle.idle(channel.fileno()):
+        readable.poll()  # Linux would also wake a blocked `recv` when the parent reads the response
         message, context, failure = _receive(channel), contextvars.copy_context(), None
         if isinstance(message, Report):
             context.run(lifecycle.report, message)
         else:
             failure = context.run(lifecycle.run, *message)
-        channel.sendall(encode(failure))
+        channel.sendall(SUCCESS if failure is None else encode(failure))
 
 
 def _receive(channel: socket.socket) -> Any:
     """Read a message, usually in one call. The parent sends no other before the response."""
-    data = _read(channel, LENGTH.size, channel.recv(_FIRST_READ_BYTES))
+    data = _read(channel, LENGTH.size, channel.recv(READ_BYTES))
     (size,) = LENGTH.unpack_from(data)
     return decode(_read(channel, size, data[LENGTH.size :]))
 

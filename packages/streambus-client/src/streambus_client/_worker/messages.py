@@ -3,6 +3,8 @@
 A message is a length and a pickle. The parent sends a `Setup`; the child responds with the topics'
 names or an error's text. Each job is then an attempt's number and a record or a list of them, and
 its response is None or a `Failure`. The response to a `Report` is None.
+
+A job's records travel as plain tuples, which are much faster to pickle than named ones.
 """
 
 from __future__ import annotations
@@ -13,15 +15,16 @@ import traceback
 from functools import lru_cache
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeAlias
 
+from streambus_client._types import Record
 from streambus_client.errors import ClientClosedError
 from streambus_protocol import ErrorCode
 
 if TYPE_CHECKING:
-    from streambus_client._types import Record
-
     Job: TypeAlias = Record[Any, Any] | list[Record[Any, Any]]
 
 LENGTH = struct.Struct("!Q")
+READ_BYTES = 16_384
+"""The size of a read. glibc may use three system calls for each buffer above 128 KiB."""
 LOG_FORMAT = "%(asctime)s %(levelname)s [%(process)d] %(message)s"
 _PLAIN_TYPES = (bool, int, float, str, type(None), ErrorCode)
 _DEPTH_MAX = 20
@@ -30,13 +33,23 @@ _CHARACTERS_MAX = 20_000
 
 def encode(message: object) -> bytes:
     """Frame a message."""
+    if type(message) is tuple:
+        attempt, job = message
+        message = attempt, list(map(tuple, job)) if isinstance(job, list) else job[:]
     body = pickle.dumps(message)
     return LENGTH.pack(len(body)) + body
 
 
 def decode(body: bytes | bytearray) -> Any:
     """Read a message without its length."""
-    return pickle.loads(body)  # noqa: S301 - only parent and child have this socket
+    message = pickle.loads(body)  # noqa: S301 - only parent and child have this socket
+    if type(message) is tuple:
+        attempt, job = message
+        return attempt, list(map(Record._make, job)) if isinstance(job, list) else Record._make(job)
+    return message
+
+
+SUCCESS = encode(None)
 
 
 class StartError(ClientClosedError):

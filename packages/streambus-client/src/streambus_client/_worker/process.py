@@ -11,7 +11,7 @@ import sys
 from contextlib import ExitStack, asynccontextmanager
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from streambus_client._worker.messages import LENGTH, decode, encode
+from streambus_client._worker.messages import LENGTH, READ_BYTES, SUCCESS, decode, encode
 from streambus_client.runtime.children import STACK_DUMP_S, ProcessGroup, open_lifeline
 
 if TYPE_CHECKING:
@@ -44,7 +44,7 @@ class Exit(NamedTuple):
         return f"was killed by {names.get(-self.code, f'signal {-self.code}')}{hint}"
 
 
-class ChildProcess(asyncio.Protocol):
+class ChildProcess(asyncio.BufferedProtocol):
     """A running child, which responds to one request at a time.
 
     Attributes:
@@ -57,6 +57,7 @@ class ChildProcess(asyncio.Protocol):
         self._process = process
         self._group = ProcessGroup(process.pid)
         self._loop = asyncio.get_running_loop()
+        self._chunk = bytearray(READ_BYTES)
         self._buffer = bytearray()
         self._response: asyncio.Future[Any] = self._loop.create_future()
         self._disconnected: asyncio.Future[None] = self._loop.create_future()
@@ -111,8 +112,15 @@ class ChildProcess(asyncio.Protocol):
         """Keep the transport."""
         self._transport: asyncio.Transport = transport
 
-    def data_received(self, data: bytes) -> None:
+    def get_buffer(self, sizehint: int) -> bytearray:  # noqa: ARG002 - overrides
+        """Reuse one buffer; asyncio would allocate 256 KiB for each response."""
+        return self._chunk
+
+    def buffer_updated(self, nbytes: int) -> None:
         """Complete the request once its response is whole."""
+        if (data := self._chunk[:nbytes]) == SUCCESS and not self._buffer:
+            self._respond(None)
+            return
         self._buffer += data
         size = len(self._buffer) - LENGTH.size
         if size >= 0 and size == LENGTH.unpack_from(self._buffer)[0]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, TypeAlias
 
@@ -81,10 +82,10 @@ class Sources:
             group: kind(topics=names, group=group, **self.client, **self.consumer)
             for group, names in topics.items()
         }
-        if len(consumers) > 1:
-            slots = Slots(processes)
-            for each in consumers.values():
-                each._core.slots = slots
+        slots = Slots(processes) if len(consumers) > 1 else None
+        for each in consumers.values() if self.is_queue else ():
+            each._core.slots = slots
+            each._yield_at = math.inf  # every job awaits its child, so no further yield is needed
         return consumers
 
     async def _stored_topics(self, queue: str) -> set[str]:
