@@ -76,6 +76,8 @@ def _functions(module: ModuleType) -> Iterator[tuple[str, FunctionType]]:
     holders += [each for each in vars(module).values() if _is_own_class(each, module)]
     for holder in holders:
         for value in vars(holder).values():
+            if not hasattr(type(value), "__get__"):  # no function, and perhaps a lazy object
+                continue
             function = value
             if isinstance(value, property):
                 function = value.fget
@@ -88,4 +90,5 @@ def _functions(module: ModuleType) -> Iterator[tuple[str, FunctionType]]:
 
 
 def _is_own_class(value: object, module: ModuleType) -> bool:
-    return isinstance(value, type) and value.__module__ == module.__name__
+    # `isinstance` would evaluate a lazy object, such as Django's settings.
+    return issubclass(type(value), type) and value.__module__ == module.__name__
