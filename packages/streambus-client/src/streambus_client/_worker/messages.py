@@ -45,7 +45,8 @@ def decode(body: bytes | bytearray) -> Any:
     message = pickle.loads(body)  # noqa: S301 - only parent and child have this socket
     if type(message) is tuple:
         attempt, job = message
-        return attempt, list(map(Record._make, job)) if isinstance(job, list) else Record._make(job)
+        make: Any = Record._make
+        return attempt, list(map(make, job)) if isinstance(job, list) else make(job)
     return message
 
 
