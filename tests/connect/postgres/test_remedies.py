@@ -201,7 +201,8 @@ def test_removed_copies_of_a_dropped_table_stay_removed_and_a_lost_copy_returns(
     copies.settle("t")
     assert len(copies.followed) == 1
     for name in ("copy", "lake"):
-        assert (copies.rows(name, "gone"), copies.states(name)) == ([], [])
+        copies.running[name].wait(lambda name=name: not copies.states(name))
+        assert copies.rows(name, "gone") == []
 
 
 def test_snapshot_removes_outdated_rows_once_the_destination_permits_it(copies):
