@@ -131,7 +131,8 @@ def init(
         )
     flag = f"--data-dir {data_dir}" if folder == data_dir / "security" else f"--security {folder}"
     typer.echo(f"broker {first}: `streambus serve {flag}` uses TLS from now on")
-    typer.echo(f"client profile {profile!r}: {profile_folder}; `streambus` uses it")
+    condition = "" if profile == "default" else f" with STREAMBUS_PROFILE={profile}"
+    typer.echo(f"client profile {profile!r}: {profile_folder}; `streambus` uses it{condition}")
     typer.echo(f"keep {folder}/ca.key safe: it can sign any certificate")
 
 
