@@ -137,6 +137,15 @@ def test_column_that_the_application_keeps_equal_stays_published(shop, monkeypat
     assert not shop.has_warned("hush")
 
 
+def test_key_that_an_update_copies_into_an_excluded_column_stays_published(shop):
+    shop.sql("alter table pay alter id type text using 'customer-1'")
+    shop.open(**EXCLUDED).drain()
+    shop.sql("update pay set card = id")
+    assert ("customer-1" in values(shop.drain()), shop.states()) == (True, [])
+    copied = shop.reset("snapshot", "public.pay").open().drain()
+    assert ("customer-1" in values(copied), shop.states()) == (True, [])
+
+
 @pytest.fixture
 def cards(shop):
     shop.sql(

@@ -3,6 +3,7 @@ import pytest
 from streambus_connect._postgres import reader
 from streambus_connect.errors import FatalError, GapError
 from tests.connect.postgres.driver import TABLE, ids
+from tests.support.waiting import wait_until
 
 BOX = "create table {} (id {} primary key, aggregatetype text, aggregateid text, payload text)"
 DROP = "drop publication streambus_shop"
@@ -61,6 +62,26 @@ def test_outbox_whose_copy_fails_delays_only_its_own_events(shop, monkeypatch, h
     shop.sql(remedy)
     records = shop.open().take(1) + shop.open().take(3) + shop.open().drain()
     assert (numbers(records), shop.states()) == (list(range(1, 8)), [])
+
+
+def test_restored_position_whose_backlog_has_left_the_slot_can_be_reset(shop):
+    shop.sql(BOX.format("box2", "serial"))
+    with shop.connect() as slow:
+        slow.execute("select pg_current_xact_id()")  # delays the copy
+        shop.read()
+        shop.sql(emit(1, 1, "box2"), emit(2, 2, "box2"), emit(101))
+        assert numbers(shop.take(1)) == [101]
+    backup = shop.position
+    assert numbers(shop.take(2)) == [1, 2]
+    is_past = f"select confirmed_flush_lsn - '0/0' > {backup['backlogs'][0]['lsn']}"
+    wait_until(
+        lambda: (True,) in shop.sql(f"{is_past} from pg_replication_slots where not temporary")
+    )
+    shop.stop()
+    shop.position = backup
+    with pytest.raises(GapError):
+        shop.open().drain()
+    assert {1, 2} <= set(numbers(shop.reset("snapshot").open().drain()))
 
 
 def test_new_outbox_does_not_restart_another_tables_copy(shop):

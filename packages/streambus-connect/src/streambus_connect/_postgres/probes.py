@@ -104,7 +104,7 @@ class Probe:
                     self._unsampled[index] = set()
         self._lsn = connection.insert_lsn() if self.unchecked or self._unsampled else 0
         if table and history.of(table.oid).baselines:
-            columns = self._names, hidden, self._published
+            columns = relation, hidden, self._published
             self._repeats = Repeats(connection, self._exclusions, table, *columns)
 
     def _renamed(self, name: str) -> int:

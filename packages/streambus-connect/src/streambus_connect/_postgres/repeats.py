@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
     from streambus_connect._postgres.connection import Connection
     from streambus_connect._postgres.exclusions import Exclusions
-    from streambus_connect._postgres.pgoutput import Change
+    from streambus_connect._postgres.pgoutput import Change, Relation
     from streambus_connect._postgres.publication import Publication
     from streambus_connect._postgres.tables import Table
 
@@ -112,8 +112,8 @@ class Repeats:
         connection: Shows the table's present rows.
         exclusions: Stores the baselines and the accepted pairs.
         table: The table in the last catalog.
-        sent: The columns of a row.
-        hidden: The unpublished ones.
+        relation: The version.
+        hidden: Its unpublished columns.
         checked: The number of each column to check, by its index in a row; 0 if it was dropped.
     """
 
@@ -122,12 +122,14 @@ class Repeats:
         connection: Connection,
         exclusions: Exclusions,
         table: Table,
-        sent: list[str],
+        relation: Relation,
         hidden: Collection[str],
         checked: Mapping[int, int],
     ) -> None:
         self._connection, self._table, self._checked = connection, table, checked
         self._history, self._entry = exclusions.history, exclusions.history.of(table.oid)
+        sent = [each.name for each in relation.columns]
+        self._identity = {at for at, name in enumerate(sent) if name in relation.identity}
         fields = [x for x in table.layout.fields if x.name in sent or not x.generated]
         names = {each.number: [each.name] for each in fields}
         self._skipped = {each.number for each in fields if each.type_oid in _SKIPPED_TYPES}
@@ -174,8 +176,9 @@ class Repeats:
         is_given = change.op == b"c" or change.lsn < baseline.lsn
         for index, number in self._checked.items():
             if _repeats(new[index], text) and number not in self._skipped:
-                is_intended = is_given or bool(old and _repeats(old[index], text))
-                if not self._accepts(original, number, is_intended=is_intended):
+                # An update without an old row has not changed the replica identity.
+                had_value = _repeats(old[index], text) if old else index in self._identity
+                if not self._accepts(original, number, is_intended=is_given or had_value):
                     yield index
 
     def _accepts(self, original: int, number: int, *, is_intended: bool) -> bool:

@@ -141,7 +141,8 @@ class Slot:
         if problem := history.divergence(position):
             raise gap_error(problem, self._context)
         # A running source may have advanced the slot since the position was read.
-        self.confirmed(None if state and state.active_pid else position.lsn)
+        needed = min([position.lsn, *(each.lsn for each in position.backlogs)])
+        self.confirmed(None if state and state.active_pid else needed)
         position.timeline = history.timeline
 
     def verify_replay(self, publication: str, position: Position) -> None:
