@@ -137,6 +137,22 @@ def test_column_that_the_application_keeps_equal_stays_published(shop, monkeypat
     assert not shop.has_warned("hush")
 
 
+@pytest.mark.parametrize(
+    ("update", "is_withheld"),
+    [
+        ("card = note where id = 2", False),
+        ("card = 'deleted', note = 'deleted' where id < 10", False),
+        ("note = card where id <= 10", True),
+    ],
+)
+def test_only_a_copy_in_many_rows_withholds_a_published_column(shop, update, is_withheld):
+    shop.sql("insert into pay select n, 'hush-' || n, 'note-' || n from generate_series(2, 99) n")
+    shop.open(**EXCLUDED).drain()
+    shop.sql(f"update pay set {update}")
+    assert {"note" in each["after"] for each in events(shop.drain())} == {not is_withheld}
+    assert shop.states() == [WITHHELD] * is_withheld
+
+
 def test_key_that_an_update_copies_into_an_excluded_column_stays_published(shop):
     shop.sql("alter table pay alter id type text using 'customer-1'")
     shop.open(**EXCLUDED).drain()

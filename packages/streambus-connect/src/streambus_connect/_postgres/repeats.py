@@ -2,6 +2,8 @@
 
 A pair of columns is *accepted* if the application keeps a value in both: they repeated each other
 in the *baseline*, which is the source's first sight of the unpublished values, or in an insert.
+So is a pair that repeats in only a few rows. A migration changes many, and an application's user
+must not be able to remove a column from the copies by entering one value twice.
 """
 
 from __future__ import annotations
@@ -41,6 +43,15 @@ _PAIRS = """
     WHERE length(o.value) >= (ARRAY{lengths})[array_position(ARRAY{numbers}, o.number)]
         AND o.value !~ '^{short}$'
 """
+_COUNTS = """
+    SELECT json_build_array(count(*), count(*) FILTER (WHERE
+        copy = original AND length(original) >= {equal}
+        OR strpos(copy, original) > 0 AND length(original) >= {text}))
+    FROM (SELECT concat({original}) COLLATE "C", concat({copy}) COLLATE "C" FROM {table}
+        LIMIT 1000000) t(original, copy)
+    HAVING bool_or(original <> '')
+"""
+_MIGRATION_ROWS_MIN = 10
 
 
 def _repeats(value: str | None, original: str) -> bool:
@@ -81,6 +92,22 @@ def _stored_pairs(
         short=SHORT_NUMBER.pattern,
     )
     return set(query_rows(connection, tuple[int, int], query))
+
+
+def _is_isolated(connection: Connection, table: Table, original: int, copy: int) -> bool:
+    """Whether the stored rows show that few of them repeat a value; False in doubt."""
+    names = {each.number: identifier(each.name) for each in table.layout.fields}
+    if not {original, copy} <= names.keys():
+        return False
+    query = _COUNTS.format(
+        table=table.sql,
+        original=names[original],
+        copy=names[copy],
+        equal=LENGTH_MIN,
+        text=TEXT_LENGTH_MIN,
+    )
+    counts = query_rows(connection, tuple[int, int], query)
+    return any(repeats < min(rows / 2, _MIGRATION_ROWS_MIN) for rows, repeats in counts)
 
 
 def take_baselines(connection: Connection, publication: Publication) -> None:
@@ -186,7 +213,7 @@ class Repeats:
         pair, entry = (original, number), self._entry
         if pair in entry.accepted:
             return True
-        if not is_intended:
+        if not (is_intended or _is_isolated(self._connection, self._table, *pair)):
             xid, lengths = entry.baselines[original].xid, {original: self._lengths[original]}
             limits = 10 * _COMPARISONS_MAX, _IS_OLDER.format(xid % 2**32, xid + 2**31)
             if pair not in _stored_pairs(self._connection, self._table, lengths, [number], *limits):
