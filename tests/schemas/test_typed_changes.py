@@ -325,6 +325,116 @@ def test_avro_senders_that_lack_members_and_fields_deploy_in_any_order(bus, narr
             assert [each.model_fields_set for each in read] == [{"due"}] * 6
 
 
+def deploy_twice(bus, kind, deployments):
+    """Send each pair of a type and a value from a new producer; return the values."""
+    bus.new_topic()
+    for model, value in deployments * 2:
+        with Producer(bus.broker.address) as producer:
+            producer.send(Topic(bus.name, value=kind(model)), value)
+    assert len(bus.registry.get_versions(bus.subject)) <= len(deployments)
+    return [value for _, value in deployments * 2]
+
+
+def read_with_confluent(bus, kind):
+    """Read each record with its registered schema, against which JSON is validated."""
+    if kind is Json:
+        read = JSONDeserializer(None, schema_registry_client=bus.registry)
+    else:
+        read = AvroDeserializer(bus.registry)
+    return [read(each, bus.context) for each in bus.values(bytes)]
+
+
+def tagged(union):
+    return Annotated[union, pydantic.Field(discriminator="kind")]
+
+
+@each_codec
+@pytest.mark.parametrize(
+    ("library", "narrow", "wide", "known", "added"),
+    [
+        ("dataclasses", Literal["b"], Literal["a", "b"], "b", "a"),
+        ("msgspec", state("b") | None, state("ab") | None, "b", "a"),
+        ("pydantic", list[Literal["b"]], list[Literal["a", "b"]], ["b"], ["a"]),
+        ("pydantic", str | None, int | str | None, "b", 1),
+        ("pydantic", tagged(MAIL | FAX), tagged(MAIL | SMS | FAX), {"kind": "F"}, {"kind": "S"}),
+    ],
+)
+def test_a_hotfix_and_a_rolled_back_class_both_send(bus, kind, library, narrow, wide, known, added):
+    def release(annotation, due, **notes):
+        model = make_model(library, "Job", due=annotation, **dict.fromkeys(notes, (str, "")))
+        return model, Json(model).decode(json.dumps({"due": due, **notes}).encode())
+
+    def plain(value):
+        return json.loads(Json(type(value)).encode(value))
+
+    first, second = release(narrow, known), release(wide, added)
+    hotfix, merged = release(narrow, known, note="n"), release(wide, added, note="m")
+    for deployments in (
+        (first, second, hotfix, merged),
+        (second, hotfix, first),
+        (hotfix, second),
+        (first, release(wide, added, other="o"), hotfix, merged),
+    ):
+        sent = list(map(plain, deploy_twice(bus, kind, deployments)))
+        assert read_with_confluent(bus, kind) == sent
+        expected = [(each["due"], each.get("note", "")) for each in sent]
+        assert [(plain(each)["due"], each.note) for each in bus.values(kind(merged[0]))] == expected
+
+
+@each_codec
+def test_a_hotfix_may_add_another_kind_of_job_or_a_field_to_one(bus, kind):
+    mail, call = job("M", kind=Literal["M"], cc=(str, "")), job("C", kind=Literal["C"])
+    deployments = [
+        (MAIL, MAIL(kind="M")),
+        (MAIL | SMS, SMS(kind="S")),
+        (MAIL | FAX, FAX(kind="F")),
+        (mail if kind is Json else mail | SMS, mail(kind="M", cc="c")),
+        (call | mail, call(kind="C")),
+    ]
+    sent = [each.model_dump() for each in deploy_twice(bus, kind, deployments)]
+    assert read_with_confluent(bus, kind) == sent
+    read = bus.values(kind(mail | SMS | FAX | call))
+    assert [each.model_dump(exclude_defaults=True) for each in read] == sent
+
+
+@each_codec
+@pytest.mark.parametrize("library", ["dataclasses", "pydantic"])
+def test_a_hotfix_with_an_incompatible_change_is_refused(bus, kind, library):
+    def send(fields):
+        model = make_model(library, "Job", **fields)
+        value = Json(model).decode(b'{"due": "a", "to": "a", "ids": [], "total": 1}')
+        bus.send(kind(model), value)
+
+    send(first := {"due": state("ab"), "to": Literal["a", "b"], "ids": list[str]})
+    send(first | {"due": state("abc"), "n": (int | None, None)})
+    note = {"note": (str, "")}
+    for change in (
+        {"total": int},
+        {"ids": list[int]},
+        {"ids": list[UUID]},
+        {"ids": list[Literal["a"]]},
+        {"n": (str | None, None)},
+        {"n": (state("a") | None, None), "due": Literal["a", "b"]},
+        {"due": state("ax")},
+        {"to": Literal["a", "x"]},
+    ):
+        with pytest.raises(IncompatibleSchemaError):
+            send(first | change | note)
+    assert bus.registry.get_versions(bus.subject) == [1, 2]
+    bus.registry.set_compatibility(bus.subject, "BACKWARD_TRANSITIVE")
+    send(first | note)
+
+
+@each_codec
+def test_a_key_keeps_its_bytes_when_its_schema_is_widened_again(bus, kind):
+    hotfix = job(due=state("a"), n=(int, 0))
+    for model in (job(due=state("ab")), hotfix, job(due=state("abc"), n=(int, 0)), hotfix):
+        with Producer(bus.broker.address) as producer:
+            producer.send(Topic(bus.name, key=kind(model)), b"", key=model(due="a"))
+    records = bus.broker.records(bus.name)
+    assert records[1].key == records[3].key
+
+
 def test_avro_sender_that_lacks_a_member_must_still_keep_the_level_and_the_types(bus):
     wide = job(id=int, due=state("ab"))
     bus.send(Avro(wide), wide(id=1, due="a"))

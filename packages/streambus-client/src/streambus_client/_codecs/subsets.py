@@ -3,7 +3,6 @@
 After a rollback, or when a kind of job is retired, a class has fewer enum members, union branches
 or optional fields than its subject's newest version. It cannot follow that version, but its records
 are valid under it. Apart from such omissions and from annotations, the schemas must be equal.
-Avro writes fields and members by position, so there a version may have to be `aligned` first.
 """
 
 from __future__ import annotations
@@ -35,46 +34,11 @@ def is_subset(own: Schema, registered: Schema) -> bool:
     roots = json.loads(own.text), json.loads(registered.text)
     if own.kind != "AVRO":
         return _JsonSchemas(*roots).is_subset(*roots)
-    own_types, other_types = map(_avro_types, roots)
+    own_types, other_types = map(named_avro_types, roots)
     return all(_is_avro_subset(each, other_types.get(name)) for name, each in own_types.items())
 
 
-def aligned(own: Schema, registered: Schema) -> Schema:
-    """Rearrange a registered Avro schema for the bytes of a derived one; `is_subset` must follow.
-
-    The result has only the fields of ``own``. It keeps all symbols and branches, with those of
-    ``own`` first, so it can read the registered schema's records.
-    """
-    own_types, undefined = (_avro_types(json.loads(each.text)) for each in (own, registered))
-
-    def align(node: Any, model: Any) -> Any:
-        if isinstance(node, str) and node in undefined:  # the first use defines a named type
-            node, model = undefined.pop(node), own_types.get(node)
-        if not isinstance(model, type(node)):
-            model = node
-        if isinstance(node, list):
-            have, wanted = ({_branch_name(e): e for e in each} for each in (node, model))
-            return [align(have[name], wanted.get(name)) for name in wanted | have if name in have]
-        if not isinstance(node, dict):
-            return node
-        if "fields" in node:
-            types = {each["name"]: each["type"] for each in node["fields"]}
-            kept = (each for each in model.get("fields", ()) if each["name"] in types)
-            fields = [each | {"type": align(types[each["name"]], each["type"])} for each in kept]
-            return node | {"fields": fields}
-        if "symbols" in node:
-            first = [each for each in model.get("symbols", ()) if each in node["symbols"]]
-            return node | {"symbols": list(dict.fromkeys(first + node["symbols"]))}
-        return node | {k: align(node[k], model.get(k)) for k in ("items", "values") if k in node}
-
-    return registered._replace(text=json.dumps(align(undefined[""], own_types[""])))
-
-
-def _branch_name(branch: Any) -> str:
-    return str(branch["type"] if isinstance(branch, dict) else branch)
-
-
-def _avro_types(root: Any) -> dict[str, Any]:
+def named_avro_types(root: Any) -> dict[str, Any]:
     """The named types of a schema, and its root as ``""``. They refer to each other by name."""
     types: dict[str, Any] = {}
 
@@ -130,7 +94,7 @@ class _JsonSchemas:
             return all(self.is_subset(each, other) for each in branches)
         if branches := _branches(other, self._other_root):
             return any(self.is_subset(own, each) for each in branches)
-        own, other = _keywords(own), _keywords(other)
+        own, other = json_keywords(own), json_keywords(other)
         return all(self._allows(key, own.get(key), other.get(key)) for key in own | other)
 
     def _allows(self, keyword: str, own: Any, other: Any) -> bool:
@@ -148,7 +112,8 @@ class _JsonSchemas:
         return own == other and '"$ref"' not in json.dumps(own)
 
 
-def _keywords(schema: dict[str, Any]) -> dict[str, Any]:
+def json_keywords(schema: dict[str, Any]) -> dict[str, Any]:
+    """The keywords that restrict values, with ``const`` as an ``enum``."""
     kept = {key: value for key, value in schema.items() if key not in _JSON_IGNORED}
     if "const" in kept:
         kept["enum"] = [kept.pop("const")]
@@ -157,7 +122,7 @@ def _keywords(schema: dict[str, Any]) -> dict[str, Any]:
 
 def _branches(schema: dict[str, Any], root: dict[str, Any]) -> list[Any]:
     """The alternatives of a schema that is only a union or a reference; otherwise none."""
-    match list(_keywords(schema).items()):
+    match list(json_keywords(schema).items()):
         case [("anyOf" | "oneOf", list(branches))]:
             return branches
         case [("$ref", str(reference))]:

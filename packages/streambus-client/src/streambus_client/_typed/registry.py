@@ -9,7 +9,8 @@ from urllib.parse import quote
 from streambus_client._admin.schemas import request_schemas
 from streambus_client._codecs.base import Schema, SchemaCodec
 from streambus_client._codecs.evolution import misread_fields, stored_outline, with_outline
-from streambus_client._codecs.subsets import aligned, is_subset
+from streambus_client._codecs.subsets import is_subset
+from streambus_client._codecs.widening import widened_versions
 from streambus_client._network.operations import RetryDeadline
 from streambus_client.errors import (
     ClientError,
@@ -37,7 +38,7 @@ def register(
 
     Raises:
         IncompatibleSchemaError: the schema is new, breaks the subject's compatibility level, and is
-            no subset of a registered version.
+            no subset of a version that is registered or can be widened.
     """
     try:
         return (yield from _register_exact(session, subject, codec, deadline))
@@ -59,25 +60,26 @@ def register(
 def _find_superset(
     session: Session, subject: str, codec: SchemaCodec[Any], deadline: float
 ) -> Operation[bytes | None]:
-    """Return the frame of the newest version that describes all values of a codec's class.
+    """Return the frame of the oldest version that describes all values of a codec's class.
 
-    If an Avro version would do so with other positions, this registers such a copy of it.
+    If there is none, this registers a widened version. A key contains its schema's id, so later
+    versions must not change the choice.
     """
     if codec._schema is None or (outline := codec._class_outline()) is None:
         return None
     own, path = with_outline(codec._schema, outline), f"{_path(subject)}/versions"
-    versions, copies = (yield from _call(session, "GET", path, None, deadline)), []
-    for number in reversed(versions):
+    versions, schemas = (yield from _call(session, "GET", path, None, deadline)), []
+    for number in versions:
         found = yield from _call(session, "GET", f"{path}/{number}", None, deadline)
         if is_subset(own, registered := Schema(found.get("schemaType", "AVRO"), found["schema"])):
             return _frame(found)
-        if own.kind == registered.kind == "AVRO" and not found.get("references"):
-            copies.append(aligned(own, registered))
-    for copy in (each for each in copies if is_subset(own, each)):
-        earlier = yield from _versions_to_read(session, subject, versions, deadline)
+        if not found.get("references"):
+            schemas.append(registered)
+    earlier = yield from _versions_to_read(session, subject, versions, deadline)
+    for wider in widened_versions(own, reversed(schemas)):
         with suppress(IncompatibleSchemaError):
-            _check_readable(earlier, copy, stored_outline(copy), codec)
-            body = yield from _request_body(session, copy, deadline)
+            _check_readable(earlier, wider, stored_outline(wider) or outline, codec)
+            body = yield from _request_body(session, wider, deadline)
             return _frame((yield from _call(session, "POST", path, body, deadline)))
     return None
 
