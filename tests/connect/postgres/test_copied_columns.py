@@ -143,6 +143,8 @@ def test_column_that_the_application_keeps_equal_stays_published(shop, monkeypat
         ("card = note where id = 2", False),
         ("card = 'deleted', note = 'deleted' where id < 10", False),
         ("note = card where id <= 10", True),
+        ("note = card; update pay set card = md5(card)", True),
+        ("note = card; update pay set note = null", True),
     ],
 )
 def test_only_a_copy_in_many_rows_withholds_a_published_column(shop, update, is_withheld):

@@ -47,9 +47,8 @@ _COUNTS = """
     SELECT json_build_array(count(*), count(*) FILTER (WHERE
         copy = original AND length(original) >= {equal}
         OR strpos(copy, original) > 0 AND length(original) >= {text}))
-    FROM (SELECT concat({original}) COLLATE "C", concat({copy}) COLLATE "C" FROM {table}
-        LIMIT 1000000) t(original, copy)
-    HAVING bool_or(original <> '')
+    FROM (SELECT concat({original}) COLLATE "C", concat({copy}) COLLATE "C" FROM {table})
+        t(original, copy)
 """
 _MIGRATION_ROWS_MIN = 10
 
@@ -95,7 +94,10 @@ def _stored_pairs(
 
 
 def _is_isolated(connection: Connection, table: Table, original: int, copy: int) -> bool:
-    """Whether the stored rows show that few of them repeat a value; False in doubt."""
+    """Whether the stored rows show that few of them repeat a value; False in doubt.
+
+    If none does, the rows have changed again, and no longer show how many had a copy.
+    """
     names = {each.number: identifier(each.name) for each in table.layout.fields}
     if not {original, copy} <= names.keys():
         return False
@@ -107,7 +109,7 @@ def _is_isolated(connection: Connection, table: Table, original: int, copy: int)
         text=TEXT_LENGTH_MIN,
     )
     counts = query_rows(connection, tuple[int, int], query)
-    return any(repeats < min(rows / 2, _MIGRATION_ROWS_MIN) for rows, repeats in counts)
+    return any(0 < repeats < min(rows / 2, _MIGRATION_ROWS_MIN) for rows, repeats in counts)
 
 
 def take_baselines(connection: Connection, publication: Publication) -> None:
