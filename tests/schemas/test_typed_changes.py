@@ -425,6 +425,13 @@ def test_a_hotfix_with_an_incompatible_change_is_refused(bus, kind, library):
     send(first | note)
 
 
+def test_a_version_with_a_malformed_keyword_is_not_widened(bus):
+    schema = {"type": "object", "properties": {"kind": {"type": "integer"}}, "$defs": []}
+    bus.registry.register_schema(bus.subject, Schema(json.dumps(schema), "JSON"))
+    with pytest.raises(IncompatibleSchemaError):
+        bus.send(Json(MAIL | SMS), MAIL(kind="M"))
+
+
 @each_codec
 def test_a_key_keeps_its_bytes_when_its_schema_is_widened_again(bus, kind):
     hotfix = job(due=state("a"), n=(int, 0))

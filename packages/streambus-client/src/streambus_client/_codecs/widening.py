@@ -9,6 +9,7 @@ members first. The caller checks the result against the subject's compatibility 
 from __future__ import annotations
 
 import json
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 from streambus_client._codecs.evolution import single_values, stored_outline, with_outline
@@ -26,7 +27,10 @@ def widened_versions(own: Schema, versions: Iterable[Schema]) -> list[Schema]:
     A class that replaces a member of every version has renamed that member, and gets no result.
     After a rollback, there is a version from before the member was added.
     """
-    widenings = [_Widening(own, each) for each in versions if each.kind == own.kind]
+    widenings = []
+    for version in (each for each in versions if each.kind == own.kind):
+        with suppress(TypeError, AttributeError):  # the registry accepts some malformed keywords
+            widenings.append(_Widening(own, version))
     usable = [each for each in widenings if is_subset(own, each.schema)]
     return [] if all(each.replaces for each in usable) else [each.schema for each in usable]
 
