@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import contextvars
 import os
+import select
 import signal
 import socket
 import sys
 import threading
 from contextlib import ExitStack, suppress
-from select import POLLIN, poll
 from typing import Any
 
 from streambus_client._worker.application import Application, describe_load_error
@@ -71,8 +71,8 @@ def _set_up_signals() -> None:
 
 
 def _serve(channel: socket.socket, lifecycle: Lifecycle) -> None:
-    readable = poll()
-    readable.register(channel, POLLIN)
+    readable = select.poll()
+    readable.register(channel, select.POLLIN)
     while lifecycle.idle(channel.fileno()):
         readable.poll()  # Linux would also wake a blocked `recv` when the parent reads the response
         message, context, failure = _receive(channel), contextvars.copy_context(), None
