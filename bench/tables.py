@@ -76,7 +76,7 @@ def chart(path: Path) -> str:
 
 
 def _setups(suite: str) -> list[dict[str, Any]]:
-    """Read a suite's results, split by setup. The first setup is the one that charts show."""
+    """Read a suite's results, split by setup. Charts show the first setup."""
 
     def weight(content: dict[str, Any]) -> tuple[int, int]:
         shapes = [row["what"].partition(":")[0] for row in content["rows"]]

@@ -109,7 +109,7 @@ class ColumnHistory:
         entry.unsampled = {x: y for x, y in entry.unsampled.items() if x not in entry.derived}
 
     def without_baseline(self, table: Table, origins: Mapping[int, str]) -> list[int]:
-        """The columns that need a baseline. One that is hidden in doubt may itself be the copy."""
+        """The columns that need a baseline, except those withheld as possible copies."""
         entry = self.of(table.oid)
         due = entry.unpublished.keys() - entry.baselines.keys()
         return [

@@ -273,7 +273,7 @@ class Reader:
         self._restart_stream()
 
     def _read_from(self, lsn: int) -> None:
-        """Replace the stream with one that does not advance the position."""
+        """Reopen the replication stream at an LSN, without advancing the stored position."""
         self._stream.close()
         self._stream = self._slot.stream(self._publication.name, lsn)
         self._slot.confirmed(lsn)
