@@ -1,13 +1,17 @@
 """Typed topics whose class changes, or that take over from Confluent's serializers."""
 
 import datetime as dt
+import io
 import itertools
 import json
+import random
 from decimal import Decimal
 from enum import Enum
 from typing import Annotated, Literal
 from uuid import UUID
 
+import avro.io
+import avro.schema
 import msgspec
 import pydantic
 import pytest
@@ -17,14 +21,17 @@ pytest.importorskip("confluent_kafka.schema_registry", reason="confluent-kafka i
 from confluent_kafka.schema_registry import Schema, SchemaRegistryClient
 from confluent_kafka.schema_registry.avro import AvroDeserializer, AvroSerializer
 from confluent_kafka.schema_registry.json_schema import JSONDeserializer, JSONSerializer
+from confluent_kafka.schema_registry.protobuf import ProtobufDeserializer
 from confluent_kafka.serialization import SerializationContext
 from google.protobuf import descriptor_pb2, message_factory
 
 from streambus_broker import EmbeddedBroker
 from streambus_client import Admin, Avro, Consumer, Json, Producer, QueueConsumer, Retry, Topic
-from streambus_client.errors import DecodeError, IncompatibleSchemaError
+from streambus_client._typed.registry import register
+from streambus_client.errors import DecodeError, EncodeError, IncompatibleSchemaError
 from tests.client.typed.generated import MOMENT, SCALARS, Colour, Generator
 from tests.client.typed.models import LIBRARIES, make_model
+from tests.schemas import releases
 
 pytestmark = pytest.mark.filterwarnings("ignore::DeprecationWarning")
 each_codec = pytest.mark.parametrize("kind", [Json, Avro])
@@ -344,6 +351,18 @@ def read_with_confluent(bus, kind):
     return [read(each, bus.context) for each in bus.values(bytes)]
 
 
+def read_with_apache(bus):
+    def read(data):
+        schema = avro.schema.parse(bus.registry.get_schema(int.from_bytes(data[1:5])).schema_str)
+        datum = avro.io.DatumReader(schema).read(
+            avro.io.BinaryDecoder(rest := io.BytesIO(data[5:]))
+        )
+        assert not rest.read()
+        return datum
+
+    return list(map(read, bus.values(bytes)))
+
+
 def tagged(union):
     return Annotated[union, pydantic.Field(discriminator="kind")]
 
@@ -355,6 +374,8 @@ def tagged(union):
         ("dataclasses", Literal["b"], Literal["a", "b"], "b", "a"),
         ("msgspec", state("b") | None, state("ab") | None, "b", "a"),
         ("pydantic", list[Literal["b"]], list[Literal["a", "b"]], ["b"], ["a"]),
+        ("dataclasses", str, str | None, "b", None),
+        ("pydantic", FAX, tagged(MAIL | FAX), {"kind": "F"}, {"kind": "M"}),
         ("pydantic", str | None, int | str | None, "b", 1),
         ("pydantic", tagged(MAIL | FAX), tagged(MAIL | SMS | FAX), {"kind": "F"}, {"kind": "S"}),
     ],
@@ -388,7 +409,7 @@ def test_a_hotfix_may_add_another_kind_of_job_or_a_field_to_one(bus, kind):
         (MAIL, MAIL(kind="M")),
         (MAIL | SMS, SMS(kind="S")),
         (MAIL | FAX, FAX(kind="F")),
-        (mail if kind is Json else mail | SMS, mail(kind="M", cc="c")),
+        (mail, mail(kind="M", cc="c")),
         (call | mail, call(kind="C")),
     ]
     sent = [each.model_dump() for each in deploy_twice(bus, kind, deployments)]
@@ -425,6 +446,21 @@ def test_a_hotfix_with_an_incompatible_change_is_refused(bus, kind, library):
     send(first | note)
 
 
+def test_a_hotfix_is_refused_if_no_avro_union_holds_both_types(bus):
+    first, second, hotfix = job(id=UUID), job(id=str), job(id=UUID, note=(str, ""))
+    for model in (first, second):
+        bus.send(Avro(model), model(id=str(UUID(int=1))))
+    with pytest.raises(IncompatibleSchemaError, match="keep the former fields"):
+        bus.send(Avro(hotfix), hotfix(id=UUID(int=1)))
+
+
+def test_an_avro_timestamp_in_a_key_does_not_become_a_float(bus):
+    old, new = job(at=dt.datetime), job(at=float)
+    bus.producer.send(Topic(bus.name, key=Avro(old)), b"", key=old(at=MOMENT))
+    with pytest.raises(IncompatibleSchemaError, match="was datetime"):
+        bus.producer.send(Topic(bus.name, key=Avro(new)), b"", key=new(at=1))
+
+
 def test_a_version_with_a_malformed_keyword_is_not_widened(bus):
     schema = {"type": "object", "properties": {"kind": {"type": "integer"}}, "$defs": []}
     bus.registry.register_schema(bus.subject, Schema(json.dumps(schema), "JSON"))
@@ -453,18 +489,150 @@ def test_avro_sender_that_lacks_a_member_must_still_keep_the_level_and_the_types
 
 
 @pytest.mark.parametrize(
-    ("narrow", "wide"), [(dt.date, dt.date | dt.datetime), (Colour, Colour | None)]
+    ("narrow", "wide", "value", "stored", "foreign"),
+    [
+        (dt.date, dt.datetime | dt.date, MOMENT.date(), MOMENT.date(), "text"),
+        (Colour, Colour | None, Colour.RED, Colour.RED.value, None),
+        (float, int | float | None, 1, 1.0, "text"),
+        (str, int | str, "text", "text", 1),
+    ],
 )
-def test_avro_sender_is_refused_if_it_lacks_a_whole_union(bus, narrow, wide):
-    narrow, wide = order("pydantic", narrow), order("pydantic", wide)
-    bus.send(Avro(narrow), narrow(due=[]))
+def test_avro_sender_writes_only_its_own_branch(bus, narrow, wide, value, stored, foreign):
+    narrow, wide = order("dataclasses", narrow), order("pydantic", wide)
     bus.send(Avro(wide), wide(due=[]))
-    bus.registry.delete_version(bus.subject, 1)
-    with (
-        Producer(bus.broker.address) as producer,
-        pytest.raises(IncompatibleSchemaError, match="keep the former fields"),
+    bus.send(Avro(narrow), narrow(due=[value]))
+    with pytest.raises(EncodeError, match="due"):
+        bus.send(Avro(narrow), narrow(due=[foreign]))
+    assert bus.registry.get_versions(bus.subject) == [1]
+    assert bus.values(Avro(narrow))[1] == narrow(due=[value])
+    for read in (read_with_apache(bus), read_with_confluent(bus, Avro)):
+        assert repr(read[1]) == repr({"due": [stored]})
+
+
+@each_codec
+def test_one_task_of_a_union_has_the_same_bytes_as_key_and_value(bus, kind):
+    for model in (job("M", to=str) | SMS, SMS):
+        topic = Topic(bus.name, key=kind(model), value=kind(model))
+        bus.producer.send(topic, SMS(kind="S"), key=SMS(kind="S"))
+    assert len({(each.key, each.value) for each in bus.broker.records(bus.name)}) == 1
+    assert [(e.key, e.value) for e in bus.broker.records(topic)] == [(SMS(kind="S"),) * 2] * 2
+
+
+@pytest.mark.parametrize(
+    ("kind", "second"),
+    [(Avro, {}), (Avro, {"n": float}), (Json, {"n": float}), (Json, {"n": (int | None, None)})],
+)
+def test_a_hotfix_keeps_a_field_that_was_removed_or_promoted(bus, kind, second):
+    models = job(id=int, n=int), job(id=int, **second), job(id=int, n=int, note=(str, ""))
+    sent = deploy_twice(bus, kind, [(each, each(id=1, n=2)) for each in models])
+    assert read_with_confluent(bus, kind) == [each.model_dump() for each in sent]
+
+
+@each_codec
+@pytest.mark.parametrize("seed", range(4))
+def test_generated_releases_rollbacks_and_hotfixes_keep_sending(bus, kind, seed):
+    rng, history, sent = random.Random(seed), [], []
+    bus.registry.set_compatibility(bus.subject, "BACKWARD_TRANSITIVE" if seed & 2 else "BACKWARD")
+    for number in range(10):
+        tasks = rng.choice(history[-3:]) if history else releases.FIRST
+        if history and rng.random() < 0.85:  # otherwise a rollback
+            tasks = releases.change(rng, tasks, number)
+        history.append(tasks)
+        one = dict([rng.choice(list(tasks.items()))])  # a service that sends only this task
+        for declared in (tasks, one)[: rng.randint(1, 2)]:
+            model, values = releases.build(rng, declared, enveloped=seed & 1)
+            topic = Topic(bus.name, value=kind(model))
+            for value in values:
+                bus.producer.send(topic, value)
+            with Consumer(bus.broker.address, topic, start=len(sent)) as consumer:
+                assert [each.value for each in itertools.islice(consumer, len(values))] == values
+            sent += [each.model_dump(mode="json") for each in values]
+    for read in (
+        read_with_confluent(bus, kind),
+        *([read_with_apache(bus)] if kind is Avro else []),
     ):
-        producer.send(Topic(bus.name, value=Avro(narrow)), narrow(due=[]))
+        assert json.dumps(read, sort_keys=True) == json.dumps(sent, sort_keys=True)
+    versions = bus.registry.get_versions(bus.subject)
+    for broken in ({"required": ("union", [int])}, {"enum": ("enum", ["renamed"])}):
+        tasks = history[-1] | {"Mail": history[-1]["Mail"] | broken}
+        model, values = releases.build(rng, tasks, enveloped=seed & 1)
+        with pytest.raises(IncompatibleSchemaError):
+            bus.send(kind(model), values[0])
+    assert bus.registry.get_versions(bus.subject) == versions
+
+
+@pytest.mark.parametrize("seed", range(2))
+def test_generated_protobuf_hotfixes_keep_sending(bus, seed):
+    rng, history = random.Random(seed), [([1], []), ([2, 1], []), ([1], [3]), ([2], [])]
+    for number in range(4, 8):
+        tasks, notes = rng.choice(history[:3] + history[4:])
+        history.append(rng.choice([([number, *tasks], notes), (tasks, [*notes, number])]))
+    imported = f"{bus.name}.proto" if seed & 1 else None
+    for tasks, notes in history:
+        cls = releases.protobuf_job(tasks, notes, imported=imported)
+        bus.send(
+            cls, sent := cls(**{f"task{tasks[0]}": {"id": 1}, **{f"note{n}": "" for n in notes}})
+        )
+        read = ProtobufDeserializer(cls, {"use.deprecated.format": False}, bus.registry)
+        assert bus.values(cls)[-1] == read(bus.values(bytes)[-1], bus.context) == sent
+    for tasks, notes in (([9], []), ([1], [2])):  # a renamed task, and a reused field number
+        with pytest.raises(IncompatibleSchemaError):
+            bus.send(cls := releases.protobuf_job(tasks, notes, imported=imported), cls())
+
+
+@each_codec
+def test_another_class_may_register_between_any_two_requests(bus, kind):
+    def interrupted(operation, step):
+        response = None
+        for count in itertools.count():
+            try:
+                request = operation.send(response)
+            except StopIteration as end:
+                return end.value, count
+            if count == step:
+                bus.send(kind(MAIL | call), call(kind="C"))
+            response = yield request
+
+    call = job("C", kind=Literal["C"])
+    with Producer(bus.broker.address) as producer:
+        for step in itertools.count():
+            bus.new_topic()
+            for model in (MAIL, MAIL | SMS):
+                bus.send(kind(model), MAIL(kind="M"))
+            session, deadline = producer._session, producer._deadline(60)
+            operation = register(session, bus.subject, kind(MAIL | FAX), deadline)
+            found, count = producer._run(interrupted(operation, step))
+            assert '"F"' in bus.registry.get_schema(int.from_bytes(found.frame)).schema_str
+            if step >= count:
+                break
+            assert bus.registry.get_versions(bus.subject) == [1, 2, 3, 4]
+
+
+class Job(pydantic.BaseModel):
+    id: int
+    then: "list[Job]"
+
+
+@pytest.mark.parametrize(("id_type", "id_bytes"), [("int", b"\2"), (["null", "long"], b"\2\2")])
+def test_an_avro_schema_in_javas_notation_is_followed_and_read(bus, id_type, id_bytes):
+    then = {"name": "then", "doc": "a//b", "type": {"type": "array", "items": {"type": "Job"}}}
+    text = "/* jobs */" + json.dumps(
+        record({"name": "id", "type": id_type}, then) | {"name": "Job"}
+    )
+    frame = bus.registry.register_schema(bus.subject, Schema(text, "AVRO")).to_bytes(5)
+    bus.send(bytes, frame + id_bytes + b"\0")
+    sent = Job(id=2, then=[first := Job(id=1, then=[])])
+    for codec in (Avro(Job), Avro(Job, schema=text)):
+        bus.send(codec, sent)
+    assert bus.values(Avro(Job)) == [first, sent, sent]
+
+
+def test_an_avro_schema_that_only_the_registry_parses_gives_a_typed_error(bus):
+    money = {"type": "bytes", "logicalType": "decimal", "precision": 1, "scale": 2}
+    text = json.dumps(record({"name": "due", "type": money}))
+    bus.registry.register_schema(bus.subject, Schema(text, "AVRO"))
+    with pytest.raises(IncompatibleSchemaError, match="cannot interpret version 1"):
+        bus.send(Avro(model := job("Order", due=bytes)), model(due=b""))
 
 
 def test_sender_may_drop_only_optional_fields_and_change_its_docstring(bus):

@@ -19,6 +19,7 @@ if TYPE_CHECKING:
     from streambus_client._codecs.base import Schema
     from streambus_client._options import ClientOptions, ProducerOptions
     from streambus_client._typed.encoder import Encoder
+    from streambus_client._typed.registry import Registration
     from streambus_client._types import HeadersLike
 
 
@@ -29,7 +30,7 @@ class AsyncEncodingClient(AsyncOrderingClient):
 
     def __init__(self, options: ClientOptions) -> None:
         self._encoders: dict[str, Encoder] = {}
-        self._frames: dict[tuple[str, Schema], bytes] = {}
+        self._frames: dict[tuple[str, Schema], Registration] = {}
         self._delay_limits = DelayLimits()
         super().__init__(options)
 

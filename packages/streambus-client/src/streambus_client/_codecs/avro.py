@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, overload
 from streambus_client._codecs.advice import advice
 from streambus_client._codecs.annotations import classes_in
 from streambus_client._codecs.avro_schema import derive_schema, in_utc
+from streambus_client._codecs.avro_text import load_avro
 from streambus_client._codecs.base import Outline, Schema, SchemaCodec, T, import_extra
 from streambus_client._codecs.evolution import avro_outline, class_outline
 from streambus_client._codecs.models import check_class, model_of, uses_pydantic
@@ -51,7 +52,7 @@ class Avro(SchemaCodec[T]):
         if isinstance(of, str | dict) or (of is None and schema is None):
             raise InvalidArgumentError("Avro", "takes a class, schema=..., or both")
         self._fastavro = import_extra("fastavro", "avro", "Avro")
-        from streambus_client._codecs import avro_types, avro_writing  # they import fastavro
+        from streambus_client._codecs.avro_types import parse  # it imports fastavro
 
         self._type = of
         self._is_derived = schema is None
@@ -61,11 +62,8 @@ class Avro(SchemaCodec[T]):
                 schema = json.dumps(derive_schema(of, {}))
             self._text = schema if isinstance(schema, str) else json.dumps(schema)
             self._schema = Schema("AVRO", self._text)
-            self._parsed, self._root = avro_types.parse(self._schema)
-            self._choices = self._root.choices()
-            self._wire = avro_types.wire_schema(self._root, self._choices, logical_types=False)
-            self._prepare = avro_writing.Writing(from_model=of is not None).compile(self._root)
-            self._read = self._reader_of(self._root)
+            parsed, self._root = parse(self._schema)
+            self._compile(parsed, self._root)
             self._round_trip = RoundTrip(of, _is_stored_form)
         except InvalidArgumentError:
             raise
@@ -74,6 +72,25 @@ class Avro(SchemaCodec[T]):
             raise InvalidArgumentError("schema", problem) from error
         if self._parsed in ("bytes", {"type": "bytes"}):  # Confluent's serializers omit the length
             raise InvalidArgumentError("schema", "is only bytes; declare the type bytes instead")
+
+    def _compile(self, parsed: Any, written: AvroType) -> None:
+        """Prepare to write with the codec's own schema or a wider one, and to read that back."""
+        from streambus_client._codecs.avro_types import unused_branches, wire_schema
+        from streambus_client._codecs.avro_writing import Writing
+
+        unused = set() if written is self._root else unused_branches(self._root, written)
+        self._parsed, self._choices = parsed, written.choices()
+        self._wire = wire_schema(written, self._choices, logical_types=False)
+        self._prepare = Writing(from_model=self._type is not None, unused=unused).compile(written)
+        self._read = self._reader_of(written)
+
+    def _writer(self, wider: Schema) -> Avro[T]:
+        from streambus_client._codecs.avro_types import parse
+
+        writer = object.__new__(type(self))  # copy() would derive the schema again
+        vars(writer).update(vars(self))
+        writer._compile(*parse(wider))
+        return writer
 
     def encode(self, value: T, /) -> bytes:
         """Serialize a value without framing, unless consumers would read another value or none."""
@@ -117,19 +134,17 @@ class Avro(SchemaCodec[T]):
     def _reader(self, writer: Schema) -> Callable[[bytes], T]:
         from streambus_client._codecs.avro_types import parse
 
-        written = json.loads(writer.text)
+        written = load_avro(writer.text)
         if isinstance(written, dict):
             written.pop("$comment", None)
-        return (
-            self._read if written == json.loads(self._text) else self._reader_of(parse(writer)[1])
-        )
+        return self._read if written == load_avro(self._text) else self._reader_of(parse(writer)[1])
 
     def _reader_of(self, writer: AvroType) -> Callable[[bytes], T]:
         from streambus_client._codecs.avro_reading import Reading, choices_to_label, unchanged
         from streambus_client._codecs.avro_types import wire_schema
 
         build = unchanged if self._model is None else self._model.from_builtins
-        builders = _builders(self._type) if self._choices else {}
+        builders = _builders(self._type) if self._root.choices() else {}
         labelled = choices_to_label(writer, self._root, builders)
         wire = wire_schema(writer, labelled, logical_types=True)
         load = self._fastavro.schemaless_reader

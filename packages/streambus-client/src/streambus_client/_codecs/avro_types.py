@@ -7,11 +7,12 @@ add no bytes, so the encoding is the same.
 
 from __future__ import annotations
 
-import json
 from typing import TYPE_CHECKING, Any
 
 import fastavro
 from fastavro.read import LOGICAL_READERS
+
+from streambus_client._codecs.avro_text import load_avro
 
 if TYPE_CHECKING:
     from streambus_client._codecs.base import Schema
@@ -113,7 +114,7 @@ def parse(schema: Schema) -> tuple[Any, AvroType]:
             if name not in imported:
                 imported.add(name)
                 load(referenced)
-        return fastavro.parse_schema(json.loads(schema.text), named)
+        return fastavro.parse_schema(load_avro(schema.text), named)
 
     def build(spec: Any) -> AvroType:
         if isinstance(spec, str):
@@ -131,6 +132,21 @@ def parse(schema: Schema) -> tuple[Any, AvroType]:
 
     parsed = load(schema)
     return parsed, build(parsed)
+
+
+def unused_branches(own: AvroType, wider: AvroType) -> set[str]:
+    """The labels of the union branches that only the wider of two schemas has."""
+    unused, seen, pending = set(), set(), [(own, wider)]
+    for ours, theirs in pending:
+        known = {(each.kind, each.spec.get("name")): each for each in ours.branches}
+        for index, branch in enumerate(theirs.branches):
+            if (same := known.get((branch.kind, branch.spec.get("name")))) is None:
+                unused.add(theirs.branch_label(index))
+            elif branch not in seen:
+                seen.add(branch)
+                pending += zip(same.members, branch.members, strict=True)
+                pending += [(each, branch.fields[name]) for name, each in same.fields.items()]
+    return unused
 
 
 def wire_schema(root: AvroType, choices: set[AvroType], *, logical_types: bool) -> Any:

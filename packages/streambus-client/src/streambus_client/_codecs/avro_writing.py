@@ -98,9 +98,11 @@ class Writing:
     Args:
         from_model: whether data are dumped models, which may hold enum members and sets. Other
             data may name a branch as fastavro does: by ``(name, value)`` or a ``"-type"`` key.
+        unused: the labels of the branches that the model lacks, which are never chosen.
     """
 
-    def __init__(self, *, from_model: bool) -> None:
+    def __init__(self, *, from_model: bool, unused: Set[str] = frozenset()) -> None:
+        self._unused = unused
         self._from_model = from_model
         self._records: dict[AvroType, Prepare] = {}
 
@@ -245,6 +247,7 @@ class Writing:
         branches = [
             (each, node.branch_label(index), str(index), self.compile(each))
             for index, each in enumerate(node.members)
+            if node.branch_label(index) not in self._unused
         ]
         has_defaults = not self._from_model and any(
             "default" in field for each in node.members for field in each.spec.get("fields", ())

@@ -69,6 +69,10 @@ class SchemaCodec(Codec[T]):
         """Return a function that decodes the bytes after the id of this writer's schema."""
         return self.decode
 
+    def _writer(self, wider: Schema) -> SchemaCodec[T]:  # noqa: ARG002 - for subclasses
+        """Return a codec that encodes for a schema of which this codec's schema is a subset."""
+        return self
+
     @abstractmethod
     def _outline_of(self, schema: Schema) -> Outline:
         """Return what a schema of this format says about the meaning of its fields."""

@@ -110,7 +110,7 @@ def misread_fields(
         }
     for path, found in before.items():
         for each in single_values(found) if path in after else ():
-            if not any(_reads(other, each) for other in after[path]):
+            if not any(reads(other, each) for other in after[path]):
                 now = " or ".join(map(_describe, after[path]))
                 subject = f"field {path}" if path else "the value"
                 yield f"{subject} was {_describe(each)}, and is now {now}"
@@ -121,7 +121,7 @@ def unknown_members(written: Outline, declared: Outline) -> Iterator[tuple[str, 
     """Yield the path and value of each enum or ``Literal`` member that only the writer has."""
     for path in written.keys() & declared.keys():
         for each in single_values(written[path]):
-            if "values" in each and not any(_reads(other, each) for other in declared[path]):
+            if "values" in each and not any(reads(other, each) for other in declared[path]):
                 yield path, each["values"][0]
 
 
@@ -131,7 +131,8 @@ def single_values(found: list[dict[str, Any]]) -> Iterator[dict[str, Any]]:
         yield from [each | {"values": [one]} for one in each.get("values", ())] or [each]
 
 
-def _reads(new: dict[str, Any], old: dict[str, Any]) -> bool:
+def reads(new: dict[str, Any], old: dict[str, Any]) -> bool:
+    """Whether an alternative of an outline reads all values of one from `single_values`."""
     if old["type"] not in _READ_AS:
         return True
     if new["type"] == "Any":

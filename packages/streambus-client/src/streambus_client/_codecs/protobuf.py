@@ -53,9 +53,14 @@ class Protobuf(SchemaCodec[Any]):
 
         return read
 
+    def _writer(self, wider: Schema) -> Protobuf:
+        writer = Protobuf(self._class)
+        writer._preamble = self._indexes_in(wider)[0]
+        return writer
+
     def _outline_of(self, schema: Schema) -> Outline:
         outline: Outline = {}
-        messages = [(each.name, each) for each in _parse(schema).message_type]
+        messages = [(each.name, each) for each in parse_file(schema).message_type]
         for name, message in messages:
             messages += ((f"{name}.{each.name}", each) for each in message.nested_type)
             for field in message.field:
@@ -67,7 +72,7 @@ class Protobuf(SchemaCodec[Any]):
 
     def _indexes_in(self, schema: Schema) -> list[bytes]:
         """Return the encodings of this class's message indexes in a file, shortest first."""
-        file = _parse(schema)
+        file = parse_file(schema)
         paths = dict(_message_paths(file.message_type, file.package, ()))
         path = paths.get(self._class.DESCRIPTOR.full_name)
         if path is None:
@@ -76,7 +81,8 @@ class Protobuf(SchemaCodec[Any]):
         return [b"\0", encoded] if path == (0,) else [encoded]
 
 
-def _parse(schema: Schema) -> Any:
+def parse_file(schema: Schema) -> Any:
+    """Return the ``FileDescriptorProto`` of a schema."""
     descriptors = import_extra("google.protobuf.descriptor_pb2", "protobuf", "Protobuf")
     return descriptors.FileDescriptorProto.FromString(base64.b64decode(schema.text))
 

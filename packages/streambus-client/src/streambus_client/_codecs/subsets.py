@@ -2,7 +2,8 @@
 
 After a rollback, or when a kind of job is retired, a class has fewer enum members, union branches
 or optional fields than its subject's newest version. It cannot follow that version, but its records
-are valid under it. Apart from such omissions and from annotations, the schemas must be equal.
+are valid under it. Apart from such omissions, from order and from annotations, the schemas must be
+equal. A type that is no union counts as a union with one branch.
 """
 
 from __future__ import annotations
@@ -10,10 +11,12 @@ from __future__ import annotations
 import json
 from typing import TYPE_CHECKING, Any
 
+from streambus_client._codecs.avro_text import avro_branches, avro_fields, named_avro_types
 from streambus_client._codecs.evolution import single_values, stored_outline
+from streambus_client._codecs.protobuf_widening import is_protobuf_subset
 
 if TYPE_CHECKING:
-    from streambus_client._codecs.base import Schema
+    from streambus_client._codecs.base import Outline, Schema
 
 _JSON_IGNORED = frozenset({
     "$comment", "$defs", "$schema", "default", "deprecated", "description", "discriminator",
@@ -22,52 +25,40 @@ _JSON_IGNORED = frozenset({
 _AVRO_IGNORED = frozenset({"$comment", "default", "doc"})
 
 
-def is_subset(own: Schema, registered: Schema) -> bool:
-    """Whether the bytes of a derived schema have the same meaning under a registered one."""
+def is_subset(own: Schema, outline: Outline, registered: Schema) -> bool:
+    """Whether a registered schema describes all values of a class with this schema and outline."""
     if own.kind != registered.kind:
         return False
+    if own.kind == "PROTOBUF":
+        return is_protobuf_subset(own, registered)
     if (meanings := stored_outline(registered)) is not None:
-        for path, found in (stored_outline(own) or {}).items():
+        for path, found in outline.items():
             allowed = list(single_values(meanings.get(path, [])))
             if any(each not in allowed for each in single_values(found)):
                 return False
+    if own.kind == "AVRO":
+        return _has_avro_parts(named_avro_types(own.text), named_avro_types(registered.text))
     roots = json.loads(own.text), json.loads(registered.text)
-    if own.kind != "AVRO":
-        return _JsonSchemas(*roots).is_subset(*roots)
-    own_types, other_types = map(named_avro_types, roots)
-    return all(_is_avro_subset(each, other_types.get(name)) for name, each in own_types.items())
+    return _JsonSchemas(*roots).is_subset(*roots)
 
 
-def named_avro_types(root: Any) -> dict[str, Any]:
-    """The named types of a schema, and its root as ``""``. They refer to each other by name."""
-    types: dict[str, Any] = {}
-
-    def visit(node: Any) -> Any:
-        if isinstance(node, list):
-            return list(map(visit, node))
-        if not isinstance(node, dict):
-            return node
-        node = node | {
-            k: visit(node[k]) for k in ("fields", "type", "items", "values") if k in node
-        }
-        if node.get("type") not in ("record", "enum", "fixed"):
-            return node
-        types[node["name"]] = node
-        return node["name"]
-
-    types[""] = visit(root)
-    return types
+def _has_avro_parts(own: dict[str, Any], other: dict[str, Any]) -> bool:
+    return all(_is_avro_subset(each, other.get(name)) for name, each in own.items())
 
 
-def _is_avro_subset(own: Any, other: Any, key: str = "") -> bool:
-    if isinstance(own, dict) and isinstance(other, dict):
-        keys = (own.keys() | other.keys()) - _AVRO_IGNORED
-        return all(_is_avro_subset(own.get(each), other.get(each), each) for each in keys)
-    if isinstance(own, list) and isinstance(other, list):
-        # Symbols and branches are written as their indexes, so only the last ones may be missing.
-        fits = len(own) == len(other) if key == "fields" else len(own) <= len(other)
-        return fits and all(map(_is_avro_subset, own, other))
-    return bool(own == other)
+def _is_avro_subset(own: Any, other: Any) -> bool:
+    if isinstance(own, list) or isinstance(other, list):
+        return _has_avro_parts(avro_branches(own), avro_branches(other))
+    if not (isinstance(own, dict) and isinstance(other, dict)):
+        return bool(own == other)
+    if own.keys() - _AVRO_IGNORED != other.keys() - _AVRO_IGNORED:
+        return False
+    fields, other_fields = avro_fields(own), avro_fields(other)
+    return (
+        fields.keys() == other_fields.keys()  # a writer cannot omit a field
+        and _has_avro_parts(fields, other_fields)
+        and _has_avro_parts({k: own[k] for k in own.keys() - _AVRO_IGNORED - {"fields"}}, other)
+    )
 
 
 class _JsonSchemas:

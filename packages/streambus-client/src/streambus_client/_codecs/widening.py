@@ -1,159 +1,236 @@
-"""Widens a registered schema, so that it also describes the records of a class. Pure.
+"""Merges the schema of a class with registered versions, into one that describes them all. Pure.
 
-After a rollback, a class may lack some parts of the newest version and add others. The widened
-version keeps its types and constraints, and gains the class's fields, enum members and union
-branches. Avro writes by position, so there it has only the class's fields, and lists the class's
-members first. The caller checks the result against the subject's compatibility level.
+After a rollback, a class may lack some parts of the newest version and add others. One rule tells
+such a hotfix from an incompatible change. A *place* is a field's type, an enum, or a list of fields
+or messages. A class *conflicts* with a version at a place if it adds a member there, and cannot
+read one of the version's members. Each conflict needs a *precedent*: a version that has this place
+without a conflict. A hotfix has one in the release that it is based on; a rename has none.
+
+The caller checks the result against the subject's compatibility level.
 """
 
 from __future__ import annotations
 
 import json
+import re
 from contextlib import suppress
+from operator import eq
 from typing import TYPE_CHECKING, Any
 
-from streambus_client._codecs.evolution import single_values, stored_outline, with_outline
-from streambus_client._codecs.subsets import is_subset, json_keywords, named_avro_types
+from streambus_client._codecs.avro_text import (
+    avro_branches,
+    avro_fields,
+    join_avro_types,
+    named_avro_types,
+)
+from streambus_client._codecs.evolution import reads, single_values, stored_outline, with_outline
+from streambus_client._codecs.protobuf_widening import merge_protobuf
+from streambus_client._codecs.subsets import is_subset, json_keywords
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Iterable
+    from collections.abc import Callable, Collection, Iterable, Sequence
 
     from streambus_client._codecs.base import Outline, Schema
 
+_JSON_CHILDREN = ("items", "additionalProperties", "propertyNames")
 
-def widened_versions(own: Schema, versions: Iterable[Schema]) -> list[Schema]:
-    """Widen each version for a derived schema, and return those that then describe its records.
 
-    A class that replaces a member of every version has renamed that member, and gets no result.
-    After a rollback, there is a version from before the member was added.
+def widen(
+    own: Schema, outline: Outline, to_read: Sequence[Schema], versions: Iterable[Schema]
+) -> tuple[Schema, Outline] | None:
+    """Return the merged schema and its outline; None if the class is an incompatible change.
+
+    Args:
+        own: the class's schema.
+        outline: the class's outline.
+        to_read: the versions whose records a new version must read, oldest first.
+        versions: all versions, among which precedents are sought.
     """
-    widenings = []
-    for version in (each for each in versions if each.kind == own.kind):
-        with suppress(TypeError, AttributeError):  # the registry accepts some malformed keywords
-            widenings.append(_Widening(own, version))
-    usable = [each for each in widenings if is_subset(own, each.schema)]
-    return [] if all(each.replaces for each in usable) else [each.schema for each in usable]
+    merges = {}
+    for each in versions:
+        if each.kind == own.kind and (own.kind == "PROTOBUF" or not each.references):
+            with suppress(TypeError, AttributeError):  # the registry accepts malformed keywords
+                merges[each.text] = _Merge(own, outline, each)
+    precedents = {place for each in merges.values() for place in each.places - each.conflicts}
+    if not to_read or any(each.text not in merges for each in to_read):
+        return None
+    if any(merges[each.text].conflicts - precedents for each in to_read):
+        return None
+    merged = merges[to_read[-1].text]
+    for each in to_read[:-1]:
+        merged = _Merge(merged.schema, merged.outline, each)
+    wider = with_outline(merged.schema, merged.outline if stored_outline(to_read[-1]) else None)
+    return (wider, merged.outline) if is_subset(own, outline, wider) else None
 
 
-class _Widening:
-    """Widens one version. In each method, ``own`` is the class's part and ``old`` the version's.
+class _Merge:
+    """Merges one version. In each method, ``own`` is the class's part and ``old`` the version's.
 
     Attributes:
-        schema: the widened version.
-        replaces: whether the class both lacks and adds members of one enum, union or JSON object.
+        schema: the merged schema, without an outline.
+        outline: the merged outline.
+        places: the places that both have.
+        conflicts: the places at which they conflict.
     """
 
-    def __init__(self, own: Schema, old: Schema) -> None:
-        self.replaces = False
-        widen = self._avro if own.kind == "AVRO" else self._json_document
-        root = widen(json.loads(own.text), json.loads(old.text))
-        if outline := stored_outline(old):
-            outline = self._outline(stored_outline(own) or {}, outline)
-        if isinstance(root, dict):
-            root.pop("$comment", None)
-        self.schema = with_outline(old._replace(text=json.dumps(root)), outline)
+    def __init__(self, own: Schema, outline: Outline, old: Schema) -> None:
+        self.places: set[str] = set()
+        self.conflicts: set[str] = set()
+        self._unrelated: set[str] = set()
+        if own.kind == "PROTOBUF":
+            self.schema = merge_protobuf(own, old, self._members)
+        else:
+            merge = self._avro_document if own.kind == "AVRO" else self._json_document
+            if isinstance(root := merge(own.text, old.text), dict):
+                root.pop("$comment", None)
+            self.schema = own._replace(text=json.dumps(root))
+        self.outline = self._outline(outline, stored_outline(old) or {})
 
-    def _members(self, own: Collection[Any], old: Collection[Any]) -> list[Any]:
-        lacking = [each for each in old if each not in own]
-        self.replaces |= bool(lacking) and any(each not in old for each in own)
+    def _members(
+        self,
+        place: str,
+        own: Collection[Any],
+        old: Collection[Any],
+        can_read: Callable[[Any, Any], bool] = eq,
+    ) -> list[Any]:
+        """Merge one place. The class's members come first, as an Avro default requires."""
+        added, lacking = [e for e in own if e not in old], [e for e in old if e not in own]
+        self.places.add(place)
+        if added and not all(any(can_read(new, each) for new in own) for each in lacking):
+            self.conflicts.add(place)
         return [*own, *lacking]
 
-    def _branches(self, own: Collection[str], old: Collection[str], named: set[str]) -> list[str]:
-        """Merge two unions, unless a type changes, as from ``int | None`` to ``str | None``."""
-        added, lacking = {*own} - {*old}, {*old} - {*own}
-        if added and lacking and (len(own) == len(old) == 1 or (added | lacking) - named):
-            return list(old)
-        return self._members(own, old)
+    def _find_unrelated(
+        self, own: dict[str, Any], old: dict[str, Any], fields_of: Callable[[Any], Iterable[str]]
+    ) -> None:
+        """Note the field names that each side uses in another class; outlines cannot tell."""
+        ours, theirs = ({(n, f) for n, e in s.items() for f in fields_of(e)} for s in (own, old))
+        self._unrelated = {name for _, name in ours - theirs} & {name for _, name in theirs - ours}
 
     def _outline(self, own: Outline, old: Outline) -> Outline:
         merged = own | old
         for path in own.keys() & old.keys():
-            sides = [list(single_values(each[path])) for each in (own, old)]
-            types = [{str(each | {"values": "values" in each}) for each in side} for side in sides]
-            if types[0] <= types[1] or types[0] >= types[1]:
-                merged[path] = self._members(*sides)
+            ours, theirs = (list(single_values(each[path])) for each in (own, old))
+            merged[path] = self._members(place := f"outline {path}", ours, theirs, reads)
+            if self._unrelated.intersection(re.split(r"[.\[{]", path)):
+                self.conflicts.discard(place)
         return merged
 
-    def _avro(self, own_root: Any, old_root: Any) -> Any:
-        own_types = named_avro_types(own_root)
-        undefined = own_types | named_avro_types(old_root)
-        named = set(undefined)
+    def _avro_document(self, own_text: str, old_text: str) -> Any:
+        own, old = named_avro_types(own_text), named_avro_types(old_text)
+        self._find_unrelated(own, old, avro_fields)
+        shared = {name: self._avro(name, own[name], old[name]) for name in own if name in old}
+        return join_avro_types(own | old | shared)
 
-        def widen(own: Any, old: Any) -> Any:
-            if isinstance(own, list) or isinstance(old, list):
-                own, old = _avro_branches(own), _avro_branches(old)
-                names = self._branches(own, old, named)
-                return [widen((old | own)[name], (own | old)[name]) for name in names]
-            if isinstance(old, str) and old in undefined:  # the first use defines a named type
-                own, old = own_types.get(old), undefined.pop(old)
-            if not isinstance(old, dict):
-                return old
-            if not isinstance(own, dict) or own["type"] != old["type"]:
-                own = old
-            if old["type"] == "record":
-                types = {each["name"]: each["type"] for each in own["fields"] + old["fields"]}
-                fields = [e | {"type": widen(e["type"], types[e["name"]])} for e in own["fields"]]
+    def _avro(self, place: str, own: Any, old: Any) -> Any:
+        own, old = avro_branches(own), avro_branches(old)
+        names = self._members(place, own, old, lambda a, b: (own[a], old[b]) == ("double", "long"))
+        shared = {n: self._avro_branch(f"{place} {n}", own[n], old[n]) for n in own if n in old}
+        branches = list(map((own | old | shared).get, names))
+        return branches if len(branches) > 1 else branches[0]
+
+    def _avro_branch(self, place: str, own: Any, old: Any) -> Any:
+        match own:
+            case {"type": "record"}:  # a writer cannot omit a field, so only the class's remain
+                known = avro_fields(old)
+                fields = [
+                    self._avro_field(f"{place}.{name}", each, known.get(name))
+                    for name, each in avro_fields(own).items()
+                ]
                 return old | {"fields": fields}
-            if old["type"] == "enum":
-                return old | {"symbols": self._members(own["symbols"], old["symbols"])}
-            return old | {k: widen(own[k], old[k]) for k in {"items", "values"} & {*own} & {*old}}
+            case {"type": "enum"}:
+                return old | {"symbols": self._members(place, own["symbols"], old["symbols"])}
+            case {"type": "array" | "map"}:
+                key = "items" if own["type"] == "array" else "values"
+                return old | {key: self._avro(place, own[key], old[key])}
+        return own if own == "string" else old  # a string can also hold a UUID
 
-        return widen(own_types[""], undefined[""])
+    def _avro_field(self, place: str, own: Any, old: Any) -> Any:
+        if old is not None:
+            return own | {"type": self._avro(place, own["type"], old["type"])}
+        if "default" in own:
+            return own
+        self.conflicts.add(place)  # the field is required, and the version's records lack it
+        branches = {"null": "null"} | avro_branches(own["type"])
+        return own | {"type": list(branches.values()), "default": None}
 
-    def _json_document(self, own: Any, old: Any) -> Any:
-        if not isinstance(old, dict):
-            return old
+    def _json_document(self, own_text: str, old_text: str) -> Any:
+        own, old = json.loads(own_text), json.loads(old_text)
         if ("properties" in own) != ("properties" in old):  # one class, and a union of classes
             own, old = _as_reference(own), _as_reference(old)
-        definitions = self._json_by_name(own.pop("$defs", {}), old.pop("$defs", {}))
+        own_types, old_types = own.pop("$defs", {}), old.pop("$defs", {})
+        self._find_unrelated(own_types, old_types, lambda each: each.get("properties", ()))
+        types = self._json_by_name("", own_types, old_types)
         dialect = {"$schema": old["$schema"]} if "$schema" in old else {}
-        return dialect | self._json(own, old) | ({"$defs": definitions} if definitions else {})
+        root = self._json(f".{own.get('title', '')}", own, old)
+        return dialect | root | ({"$defs": types} if types else {})
 
-    def _json_by_name(self, own: dict[str, Any], old: dict[str, Any]) -> dict[str, Any]:
-        return own | {name: self._json(own.get(name), each) for name, each in old.items()}
+    def _json_by_name(self, place: str, own: dict[str, Any], old: dict[str, Any]) -> dict[str, Any]:
+        return own | {n: self._json(f"{place}.{n}", own.get(n), each) for n, each in old.items()}
 
-    def _json(self, own: Any, old: Any) -> Any:
-        if not (isinstance(own, dict) and isinstance(old, dict)) or own == old:
+    def _json(self, place: str, own: Any, old: Any) -> Any:
+        if not (isinstance(own, dict) and isinstance(old, dict)):
             return old
-        if (own | old).keys() & {"anyOf", "oneOf"}:
-            return self._json_union(own, old)
+        if "$ref" in own and old.get("$ref", own["$ref"]) != own["$ref"]:
+            return old  # JSON stores no class names, so a renamed class may still fit
+        ours, theirs = _json_branches(own), _json_branches(old)
+        names = self._members(place, ours, theirs, lambda a, b: _json_reads(ours[a], theirs[b]))
+        shared = {
+            n: self._json_branch(f"{place} {n}", ours[n], theirs[n]) for n in ours if n in theirs
+        }
+        if own == old:
+            return old
+        branches = [(ours | theirs | shared)[name] for name in names]
+        notes = {key: old[key] for key in ("title", "description", "default") if key in old}
+        # Not oneOf: the branches of two classes may overlap.
+        return notes | ({"anyOf": branches} if len(branches) > 1 else branches[0])
+
+    def _json_branch(self, place: str, own: Any, old: Any) -> Any:
         merged = dict(old)
         if all(enums := [json_keywords(each).get("enum", ()) for each in (own, old)]):
             merged.pop("const", None)
-            merged["enum"] = self._members(*enums)
+            merged["enum"] = self._members(place, enums[0], enums[1])
         if "properties" in own and "properties" in old:
-            fields = self._json_by_name(own["properties"], old["properties"])
-            names = self._members(own["properties"], old["properties"])
+            fields = self._json_by_name(place, own["properties"], old["properties"])
+            names = self._members(place, own["properties"], old["properties"])
             merged["properties"] = {name: fields[name] for name in names}
-            added = [each for each in own.get("required", ()) if each not in old["properties"]]
-            merged["required"] = list(dict.fromkeys([*old.get("required", ()), *added]))
-        for key in old.keys() & {"items", "additionalProperties", "propertyNames"}:
-            merged[key] = self._json(own.get(key), old[key])
+            optional = {
+                n for e in (own, old) for n in {*e["properties"]} - {*e.get("required", ())}
+            }
+            merged["required"] = [name for name in names if name not in optional]
+        for key in old.keys() & _JSON_CHILDREN:
+            merged[key] = self._json(f"{place} {key}", own.get(key), old[key])
         return merged
 
-    def _json_union(self, own: dict[str, Any], old: dict[str, Any]) -> dict[str, Any]:
-        own_branches, old_branches = dict(_json_branches(own)), _json_branches(old)
-        known = dict(old_branches)
-        named = {name for name in own_branches | known if name.startswith("#")}
-        names = self._branches(own_branches, known, named)
-        branches = [self._json(own_branches.get(name), each) for name, each in old_branches]
-        branches += [own_branches[name] for name in names if name not in known]
-        notes = {key: old[key] for key in ("title", "description", "default") if key in old}
-        return notes | {"anyOf": branches}  # not oneOf: the branches of two classes may overlap
+
+def _json_branches(node: Any) -> dict[str, Any]:
+    """The alternatives of a schema, each named after its reference, or its type and constraints."""
+    branches: dict[str, Any] = {}
+    for each in (pending := [node]):
+        if inner := each.get("anyOf") or each.get("oneOf"):
+            pending += inner
+            continue
+        keywords = json_keywords(each)
+        keys = keywords.keys() - {"properties", "required", *_JSON_CHILDREN}
+        name = json.dumps({key: key == "enum" or keywords[key] for key in sorted(keys)})
+        while name in branches:  # as in list[int] | list[str]
+            name += "+"
+        branches[name] = each
+    return branches
 
 
-def _avro_branches(node: Any) -> dict[str, Any]:
-    branches = node if isinstance(node, list) else [node]
-    return {str(each["type"] if isinstance(each, dict) else each): each for each in branches}
+def _json_reads(own: Any, old: Any) -> bool:
+    """Whether an alternative is another one with fewer or looser constraints."""
 
+    def is_implied(keyword: str, new: Any, before: Any) -> bool:
+        bound = keyword.removeprefix("exclusive").lower()[:3]
+        if bound in ("min", "max") and before is not None:
+            return bool(new <= before if bound == "min" else new >= before)
+        return new == before or (keyword, new, before) == ("type", "number", "integer")
 
-def _json_branches(node: Any) -> list[tuple[str, Any]]:
-    """The alternatives of a schema, each with its reference or its type as a name."""
-    if not isinstance(node, dict):
-        return [(str(node), node)]
-    if branches := node.get("anyOf") or node.get("oneOf"):
-        return [each for branch in branches for each in _json_branches(branch)]
-    return [(node.get("$ref") or f"{node.get('type')} {node.get('format')}", node)]
+    # A string without a format can be a dataclass's datetime, so a format must stay.
+    keys = {"format", "contentEncoding", *json_keywords(own)}
+    return all(is_implied(key, json_keywords(own).get(key), old.get(key)) for key in keys)
 
 
 def _as_reference(root: dict[str, Any]) -> dict[str, Any]:

@@ -10,7 +10,7 @@ from streambus_client._codecs.advice import advice
 from streambus_client._codecs.base import SchemaCodec
 from streambus_client._codecs.evolution import with_outline
 from streambus_client._codecs.topic import RAW, unwrap
-from streambus_client._typed.registry import register
+from streambus_client._typed.registry import Registration, register, writer_for
 from streambus_client._typed.unset import UNSET_HEADER, describe_unset, tracks_unset, with_unset
 from streambus_client.errors import EncodeError, SchemaRegistryError
 
@@ -50,7 +50,7 @@ class Encoder:
         return None if data is None else describe_unset(value, data[len(self.value.prefix) :])
 
     def register(
-        self, session: Session, frames: dict[tuple[str, Schema], bytes], deadline: float
+        self, session: Session, frames: dict[tuple[str, Schema], Registration], deadline: float
     ) -> Operation[None]:
         """Register the topic's schemas; ``frames`` caches the results by subject and schema."""
         for part in (self.key, self.value):
@@ -64,7 +64,8 @@ class Encoder:
                 except SchemaRegistryError as error:
                     error.add_note(f"while registering the schema of subject {subject!r}")
                     raise
-            part.prefix = frames[subject, schema] + codec._preamble
+            frame, wider = frames[subject, schema]
+            part.write_with(frame, codec if wider is None else writer_for(codec, wider))
 
 
 @lru_cache(maxsize=256)
@@ -82,10 +83,12 @@ class _PartEncoder:
         self.codec, self._nullable = unwrap(codec)
         self.prefix = b""
         self._encode = self.codec.encode
-        if name == "key" and isinstance(self.codec, SchemaCodec):
-            self._encode = self.codec._encode_key
         self._topic = topic
         self._takes_str = name == "key" and codec is RAW  # as with a plain topic name
+
+    def write_with(self, frame: bytes, writer: SchemaCodec[Any]) -> None:
+        self.prefix = frame + writer._preamble
+        self._encode = writer._encode_key if self.name == "key" else writer.encode
 
     def encode(self, value: Any) -> bytes | None:
         try:

@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from contextlib import contextmanager, suppress
+from functools import lru_cache, partial
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 from urllib.parse import quote
 
 from streambus_client._admin.schemas import request_schemas
 from streambus_client._codecs.base import Schema, SchemaCodec
-from streambus_client._codecs.evolution import misread_fields, stored_outline, with_outline
+from streambus_client._codecs.evolution import misread_fields, with_outline
 from streambus_client._codecs.subsets import is_subset
-from streambus_client._codecs.widening import widened_versions
+from streambus_client._codecs.widening import widen
 from streambus_client._network.operations import RetryDeadline
 from streambus_client.errors import (
     ClientError,
@@ -20,87 +21,164 @@ from streambus_client.errors import (
 )
 
 if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+
     from streambus_client._codecs.base import Outline
     from streambus_client._network.operations import Operation, Session
 
 MAGIC = b"\0"
 FRAME_BYTES = 5
 """Framed data starts with the magic byte and a big-endian 32-bit schema id."""
-_INCOMPATIBLE = 409
+_T = TypeVar("_T")
+_INCOMPATIBLE, _INVALID = 409, 42201
+_QUERY = "format=serialized&deleted=true"
 _TRANSIENT_CODES = (42901, 50301)
 """The registry is busy, or has no controller."""
 
 
+class Registration(NamedTuple):
+    """How a codec writes to a subject.
+
+    Attributes:
+        frame: the bytes that precede each value.
+        wider: the schema that the frame names, unless it is the codec's own.
+    """
+
+    frame: bytes
+    wider: Schema | None = None
+
+
 def register(
     session: Session, subject: str, codec: SchemaCodec[Any], deadline: float
-) -> Operation[bytes]:
-    """Find or register a codec's schema and its imports; return the frame for its records.
+) -> Operation[Registration]:
+    """Find or register a codec's schema and its imports, or else a wider schema.
 
     Raises:
         IncompatibleSchemaError: the schema is new, breaks the subject's compatibility level, and is
             no subset of a version that is registered or can be widened.
     """
-    try:
-        return (yield from _register_exact(session, subject, codec, deadline))
-    except IncompatibleSchemaError as error:
-        if frame := (yield from _find_superset(session, subject, codec, deadline)):
+
+    def attempt(versions: list[int]) -> Operation[Registration]:
+        try:
+            frame = yield from _register_exact(session, subject, versions, codec, deadline)
+        except IncompatibleSchemaError as error:
+            assert codec._schema is not None
+            found = yield from _superset(session, subject, versions, codec._schema, codec, deadline)
+            if found is None:
+                error.add_note(
+                    "keep the former fields and members, and give new fields a default; or, once no"
+                    " reader needs the old records, run:"
+                    f" streambus schema config {subject} --compatibility none"
+                )
+                raise
             session.warn(
-                f"writing with the wider schema {int.from_bytes(frame)} of subject {subject!r},"
+                f"writing with the wider schema {found[0]['id']} of subject {subject!r},"
                 " because the declared type cannot be a new version; consumers with this type may"
                 " not read all records"
             )
-            return frame
-        error.add_note(
-            "keep the former fields and members, and give new fields a default; or, once no reader"
-            f" needs the old records, run: streambus schema config {subject} --compatibility none"
-        )
-        raise
+            return Registration(_frame(found[0]), found[1])
+        return Registration(frame)
+
+    return _retry_while_changing(session, subject, attempt, deadline)
 
 
-def _find_superset(
-    session: Session, subject: str, codec: SchemaCodec[Any], deadline: float
-) -> Operation[bytes | None]:
-    """Return the frame of the oldest version that describes all values of a codec's class.
+@lru_cache(maxsize=256)
+def writer_for(codec: SchemaCodec[Any], wider: Schema) -> SchemaCodec[Any]:
+    """The codec that encodes for the wider schema of a `Registration`."""
+    with _parsing("the subject's wider schema"):
+        return codec._writer(wider)
+
+
+@contextmanager
+def _parsing(what: str) -> Iterator[None]:
+    """Report a schema that the registry accepted, but that the client's libraries do not."""
+    try:
+        yield
+    except Exception as error:  # fastavro's errors have no common base class
+        detail = f"this client cannot interpret {what}: {error!r}"
+        raise IncompatibleSchemaError(_INCOMPATIBLE, detail) from error
+
+
+def _retry_while_changing(
+    session: Session, subject: str, attempt: Callable[[list[int]], Operation[_T]], deadline: float
+) -> Operation[_T]:
+    """Run an attempt with a subject's versions. A refusal is final if they are still the same."""
+    versions = yield from _list_versions(session, subject, deadline)
+    while True:
+        try:
+            return (yield from attempt(versions))
+        except (IncompatibleSchemaError, SchemaNotFoundError):
+            before, versions = versions, (yield from _list_versions(session, subject, deadline))
+            if versions == before:
+                raise
+
+
+def _list_versions(session: Session, subject: str, deadline: float) -> Operation[list[int]]:
+    versions: list[int] = []
+    with suppress(SchemaNotFoundError):
+        versions = yield from _call(session, "GET", f"{_path(subject)}/versions", None, deadline)
+    return versions
+
+
+def _superset(
+    session: Session,
+    subject: str,
+    versions: list[int],
+    own: Schema,
+    codec: SchemaCodec[Any] | None,
+    deadline: float,
+) -> Operation[tuple[dict[str, Any], Schema] | None]:
+    """Return the oldest version that describes all values of a codec's class, or of an import.
 
     If there is none, this registers a widened version. A key contains its schema's id, so later
     versions must not change the choice.
     """
-    if codec._schema is None or (outline := codec._class_outline()) is None:
+    outline = None if codec is None else codec._class_outline()
+    if outline is None and own.kind != "PROTOBUF":  # the application chose the schema
         return None
-    own, path = with_outline(codec._schema, outline), f"{_path(subject)}/versions"
-    versions, schemas = (yield from _call(session, "GET", path, None, deadline)), []
+    path, schemas = f"{_path(subject)}/versions", []
     for number in versions:
-        found = yield from _call(session, "GET", f"{path}/{number}", None, deadline)
-        if is_subset(own, registered := Schema(found.get("schemaType", "AVRO"), found["schema"])):
-            return _frame(found)
-        if not found.get("references"):
-            schemas.append(registered)
-    earlier = yield from _versions_to_read(session, subject, versions, deadline)
-    for wider in widened_versions(own, reversed(schemas)):
-        with suppress(IncompatibleSchemaError):
-            _check_readable(earlier, wider, stored_outline(wider) or outline, codec)
-            body = yield from _request_body(session, wider, deadline)
-            return _frame((yield from _call(session, "POST", path, body, deadline)))
-    return None
+        found = yield from _call(session, "GET", f"{path}/{number}?{_QUERY}", None, deadline)
+        schemas.append((yield from _with_references(session, found, own.kind, deadline, {})))
+        with _parsing(f"version {number}"):
+            if is_subset(own, outline or {}, schemas[-1]):
+                return found, schemas[-1]
+    numbers = yield from _versions_to_read(session, subject, versions, deadline)
+    earlier = {number: schemas[versions.index(number)] for number in numbers}
+    with _parsing("the subject's versions"):
+        widened = widen(own, outline or {}, list(earlier.values()), schemas)
+    if widened is None:
+        return None
+    wider, outline = widened
+    try:
+        if codec is not None:
+            _check_readable(earlier, wider, outline, codec)
+        body = yield from _request_body(session, wider, deadline)
+        yield from _call(session, "POST", path, body, deadline)
+    except SchemaRegistryError as error:
+        if error.error_code not in (_INCOMPATIBLE, _INVALID):  # merged names can collide
+            raise
+        return None
+    found = yield from _call(session, "POST", _path(subject), body, deadline)
+    return found, (yield from fetch(session, found["id"], deadline))  # as consumers will see it
 
 
 def _register_exact(
-    session: Session, subject: str, codec: SchemaCodec[Any], deadline: float
+    session: Session, subject: str, versions: list[int], codec: SchemaCodec[Any], deadline: float
 ) -> Operation[bytes]:
     schema, outline, path = codec._schema, codec._class_outline(), _path(subject)
     assert schema is not None
     # A key contains its schema's id, so all releases must register the same text for it.
     stored = None if subject.endswith("-key") else outline
-    try:
-        versions = yield from _call(session, "GET", f"{path}/versions", None, deadline)
-    except SchemaNotFoundError:
-        versions = []
     if versions:
         known = [with_outline(schema, stored), schema, *codec._equivalents()]
         if frame := (yield from _find(session, subject, known, deadline)):
             return frame
-        earlier = yield from _versions_to_read(session, subject, versions, deadline)
-        earlier = {number: each for number, each in earlier.items() if each.kind == schema.kind}
+        earlier = {}
+        for number in (yield from _versions_to_read(session, subject, versions, deadline)):
+            old = yield from _fetch(session, f"{path}/versions/{number}?{_QUERY}", deadline)
+            if old.kind == schema.kind:
+                earlier[number] = old
         if earlier and (successor := codec._successor(earlier[max(earlier)])) != schema:
             schema = successor
             if frame := (
@@ -116,8 +194,9 @@ def _check_readable(
     earlier: dict[int, Schema], new: Schema, outline: Outline | None, codec: SchemaCodec[Any]
 ) -> None:
     for number, old in earlier.items():
-        fields = misread_fields(old, new, outline, codec._outline_of)
-        if old.kind == new.kind and (problems := "; ".join(fields)):
+        with _parsing(f"version {number}"):
+            problems = "; ".join(misread_fields(old, new, outline, codec._outline_of))
+        if problems:
             detail = f"the new type cannot read all records of version {number}: {problems}"
             raise IncompatibleSchemaError(_INCOMPATIBLE, detail)
 
@@ -139,16 +218,14 @@ def _find(
 
 def _versions_to_read(
     session: Session, subject: str, versions: list[int], deadline: float
-) -> Operation[dict[int, Schema]]:
-    """Fetch the versions whose records a new one must read, by the subject's level."""
+) -> Operation[list[int]]:
+    """Select the versions whose records a new one must read, by the subject's level."""
     path = f"/config/{quote(subject, safe='')}?defaultToGlobal=true"
     config = yield from _call(session, "GET", path, None, deadline)
-    level, schemas = config.get("compatibilityLevel", "BACKWARD"), {}
-    if level.startswith(("BACKWARD", "FULL")):
-        for number in versions if level.endswith("TRANSITIVE") else versions[-1:]:
-            path = f"{_path(subject)}/versions/{number}?format=serialized&deleted=true"
-            schemas[number] = yield from _fetch(session, path, deadline, {})
-    return schemas
+    level = config.get("compatibilityLevel", "BACKWARD")
+    if not level.startswith(("BACKWARD", "FULL")):
+        return []
+    return versions if level.endswith("TRANSITIVE") else versions[-1:]
 
 
 def _request_body(session: Session, schema: Schema, deadline: float) -> Operation[dict[str, Any]]:
@@ -158,15 +235,27 @@ def _request_body(session: Session, schema: Schema, deadline: float) -> Operatio
         try:  # a lookup needs only permission to read the shared subject
             found = yield from _call(session, "POST", _path(name), body, deadline)
         except SchemaNotFoundError:
-            yield from _call(session, "POST", f"{_path(name)}/versions", body, deadline)
-            found = yield from _call(session, "POST", _path(name), body, deadline)
+            attempt = partial(_register_import, session, name, imported, body, deadline)
+            found = yield from _retry_while_changing(session, name, attempt, deadline)
         references.append({"name": name, "subject": name, "version": found["version"]})
     return {"schema": schema.text, "schemaType": schema.kind, "references": references}
 
 
+def _register_import(
+    session: Session, subject: str, own: Schema, body: Any, deadline: float, versions: list[int]
+) -> Operation[Any]:
+    try:
+        yield from _call(session, "POST", f"{_path(subject)}/versions", body, deadline)
+    except IncompatibleSchemaError:
+        if found := (yield from _superset(session, subject, versions, own, None, deadline)):
+            return found[0]
+        raise
+    return (yield from _call(session, "POST", _path(subject), body, deadline))
+
+
 def fetch(session: Session, schema_id: int, deadline: float) -> Operation[Schema]:
     """Fetch a schema, with the references that are needed to decode its records."""
-    return _fetch(session, f"/schemas/ids/{schema_id}?format=serialized", deadline, {})
+    return _fetch(session, f"/schemas/ids/{schema_id}?format=serialized", deadline)
 
 
 def subjects_of(session: Session, schema_id: int, deadline: float) -> Operation[list[str]]:
@@ -174,18 +263,23 @@ def subjects_of(session: Session, schema_id: int, deadline: float) -> Operation[
     return _call(session, "GET", f"/schemas/ids/{schema_id}/subjects?deleted=true", None, deadline)
 
 
-def _fetch(
-    session: Session, path: str, deadline: float, fetched: dict[str, Schema]
+def _fetch(session: Session, path: str, deadline: float) -> Operation[Schema]:
+    found = yield from _call(session, "GET", path, None, deadline)
+    return (yield from _with_references(session, found, "AVRO", deadline, {}))
+
+
+def _with_references(
+    session: Session, found: Any, needed_for: str, deadline: float, fetched: dict[str, Schema]
 ) -> Operation[Schema]:
-    if path not in fetched:
-        found = yield from _call(session, "GET", path, None, deadline)
-        kind, references = found.get("schemaType", "AVRO"), []
-        for each in found.get("references", ()) if kind == "AVRO" else ():
-            version = f"{_path(each['subject'])}/versions/{each['version']}?deleted=true"
-            referenced = yield from _fetch(session, version, deadline, fetched)
-            references.append((each["name"], referenced))
-        fetched[path] = Schema(kind, found["schema"], tuple(references))
-    return fetched[path]
+    """Convert a response to a schema; fetch its references if its kind is ``needed_for``."""
+    kind, references = found.get("schemaType", "AVRO"), []
+    for each in found.get("references", ()) if kind == needed_for else ():
+        path = f"{_path(each['subject'])}/versions/{each['version']}?{_QUERY}"
+        if path not in fetched:
+            version = yield from _call(session, "GET", path, None, deadline)
+            fetched[path] = yield from _with_references(session, version, kind, deadline, fetched)
+        references.append((each["name"], fetched[path]))
+    return Schema(kind, found["schema"], tuple(references))
 
 
 def _path(subject: str) -> str:
