@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import pickle
 import struct
-import traceback
 from functools import lru_cache
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeAlias
 
@@ -105,7 +104,6 @@ class Failure(NamedTuple):
         attributes: Its plain attributes, such as the delay of ``RetryAfter``.
         cause: The exception behind ``raise ... from``.
         members: The exceptions of an exception group.
-        trace: The formatted traceback; empty in a cause or member.
     """
 
     base: type[Exception]
@@ -114,7 +112,6 @@ class Failure(NamedTuple):
     attributes: dict[str, object]
     cause: Failure | None
     members: tuple[Failure, ...]
-    trace: str
 
     @classmethod
     def of(cls, error: BaseException, outer: tuple[int, ...] = ()) -> Failure:
@@ -136,7 +133,6 @@ class Failure(NamedTuple):
             {name: value for name, value in vars(error).items() if type(value) in _PLAIN_TYPES},
             None if cause is None else cls.of(cause, path),
             tuple(cls.of(each, path) for each in members),
-            "" if outer else "".join(traceback.format_exception(error))[-_CHARACTERS_MAX:].rstrip(),
         )
 
     def to_error(self) -> Exception:

@@ -225,17 +225,8 @@ def _summarize(health: ConsumerHealth) -> QueueStatus:
 
 
 class _Formatter(logging.Formatter):
-    def format(self, record: logging.LogRecord) -> str:
-        """Omit the traceback of a retry, which the child has logged."""
-        error = record.exc_info[1] if record.exc_info else None
-        if record.levelno < logging.ERROR and hasattr(error, "child_failure"):
-            record.exc_info = None
-        return super().format(record)
-
     def formatException(self, ei: Any) -> str:  # noqa: N802 - overrides
-        """Show the child's traceback; the parent's says nothing about an expected error."""
-        if (failure := getattr(ei[1], "child_failure", None)) is not None:
-            return str(failure.trace)
+        """Omit the traceback of an expected error. The child has logged that of a job."""
         return "" if is_expected(ei[1]) else super().formatException(ei)
 
 
