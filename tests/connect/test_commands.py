@@ -102,7 +102,7 @@ def test_status_measures_connectors_that_never_ran(pipeline, sink, events):
     junk = [b"\xff", b"[]", None, b'{"name": "out"}']
     pipeline.produce("_connect.status", junk, numbers(4))
     assert [(x["state"], x["lag"]) for x in rows(pipeline, "status", sink)] == [("stopped", 6)]
-    assert "3 MiB" in connect(pipeline, "status", pipeline.source(type=FAULTY, path=events.path))
+    assert "3.0 MiB" in connect(pipeline, "status", pipeline.source(type=FAULTY, path=events.path))
     unset = pipeline.source(type=FAULTY, path="${NOT_SET}")
     assert "NOT_SET" in connect(pipeline, "status", unset)
 

@@ -49,7 +49,7 @@ def test_status_topic_and_metrics_agree(site):
     size_bytes = partition["remote_bytes"]
     assert described["remote_bytes"] == size_bytes > 15_000
     assert re.search(r"0 B +14\.\d KiB", run(site, "topic describe t"))
-    assert re.search(r"\nt( +0\.0 MiB){3}", run(site, "tier status"))
+    assert re.search(r"\nt +14\.\d KiB +0 B +0 B", run(site, "tier status"))
     page = asyncio.run(Metrics(site.broker).render("small", [])).decode()
     for name in ("remote_bytes", "local_deleted_bytes_total"):
         assert f"\nstreambus_tier_{name} {size_bytes}" in page

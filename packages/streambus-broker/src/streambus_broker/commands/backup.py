@@ -24,6 +24,7 @@ from streambus_broker.objects.damage import record_damage
 from streambus_broker.objects.store import check_unambiguous, open_store
 from streambus_client import Admin, Security
 from streambus_client.inputs import options
+from streambus_client.inputs.quantities import format_size
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -173,7 +174,7 @@ def list_moments(
         typer.echo("streambus backup: no complete restore point yet", err=True)
     else:
         for each in found:
-            saved = f"{each.saved_bytes / 1024**2:10.1f} MiB saved"
+            saved = f"{format_size(each.saved_bytes):>14} saved"
             defect = "" if each.is_exact else _INEXACT
             typer.echo(
                 f"{format_time(each.first_ms)}  to  {format_time(each.last_ms)}  {saved}{defect}"
@@ -218,7 +219,7 @@ def verify_backup(
     if found.history_records:
         lacking = f"{found.history_records} older records are not yet copied"
         typer.echo(f"streambus backup: warning: {lacking}; keep any previous backup", err=True)
-    typer.echo(f"{found.objects} objects, {found.size_bytes / 1024**2:.1f} MiB: all intact")
+    typer.echo(f"{found.objects} objects, {format_size(found.size_bytes)}: all intact")
 
 
 @app.command()

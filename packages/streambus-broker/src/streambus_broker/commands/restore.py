@@ -28,6 +28,7 @@ from streambus_broker.environment import new_event_loop, wall_clock_ms
 from streambus_broker.errors import BackupError
 from streambus_client import AsyncAdmin, AsyncImporter, Security
 from streambus_client.inputs import options
+from streambus_client.inputs.quantities import format_size
 
 if TYPE_CHECKING:
     from streambus_broker.backup.plan import RestorePlan
@@ -95,7 +96,7 @@ def restore(
         count = len(plan.topics)
         typer.echo(f"moment   {format_time(plan.time_ms)}")
         typer.echo(f"topics   {count}, {len(plan.parts)} partitions")
-        typer.echo(f"records  {plan.size_bytes / 1024**2:.1f} MiB in {len(plan.objects)} objects")
+        typer.echo(f"records  {format_size(plan.size_bytes)} in {len(plan.objects)} objects")
         for name, new in sorted(names.items()):
             typer.echo(f"  {name}" + (f" as {new}" if new != name else ""))
         for part in plan.parts.values():
@@ -225,7 +226,7 @@ async def _restore(
         if time.monotonic() - reported_s >= _PROGRESS_S:
             reported_s = time.monotonic()
             share = min(100, 100 * done_bytes // max(1, plan.size_bytes))
-            typer.echo(f"{done_bytes / 1024**2:.0f} MiB, {share} %", err=True)
+            typer.echo(f"{format_size(done_bytes)}, {share} %", err=True)
 
     # After freeing one large block, glibc reuses smaller ones instead of returning them to the
     # kernel (mallopt(3), dynamic mmap threshold). Page faults took half of a restore's time.

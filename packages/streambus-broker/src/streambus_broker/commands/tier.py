@@ -30,6 +30,7 @@ from streambus_broker.partitions.truncated_records import as_json_lines
 from streambus_broker.remote.repository import TierRepository
 from streambus_broker.remote.unexplained import unexplained_batches
 from streambus_broker.remote.verify import Verifier
+from streambus_client.inputs.quantities import format_size
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Sequence
@@ -265,7 +266,7 @@ def _describe(brokers: str, timeout_s: float) -> TieringStatus:
 
 
 def _total(sizes_bytes: Sequence[int]) -> str:
-    return "unknown" if -1 in sizes_bytes else f"{sum(sizes_bytes) / 1024**2:,.1f} MiB"
+    return "unknown" if -1 in sizes_bytes else format_size(sum(sizes_bytes))
 
 
 def _exit_on(problems: Sequence[str], code: int) -> None:

@@ -9,8 +9,9 @@ from streambus_client import Admin, ClusterHealth, HealthProblem, TopicPartition
 from streambus_client._cli._activity import report_activity
 from streambus_client._cli._admin import open_admin
 from streambus_client._cli._options import DEFAULT_BROKERS, Brokers, Output, OutputOption, TimeoutS
-from streambus_client._cli._output import format_size, write_object, write_rows
+from streambus_client._cli._output import write_object, write_rows
 from streambus_client._cli._runner import ExitCode, print_message
+from streambus_client.inputs.quantities import format_size
 
 _CONNECT_TIMEOUT_S = 10.0
 """How long `check` waits to reach a broker; its longer ``--timeout`` is for comparing replicas."""

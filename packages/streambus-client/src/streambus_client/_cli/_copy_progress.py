@@ -5,7 +5,8 @@ from __future__ import annotations
 from dataclasses import asdict
 from typing import TYPE_CHECKING, Any
 
-from streambus_client._cli._output import format_duration, format_size
+from streambus_client._cli._output import format_duration
+from streambus_client.inputs.quantities import format_size
 
 if TYPE_CHECKING:
     from collections.abc import Iterable

@@ -90,16 +90,6 @@ def format_setting(key: str, value: str) -> str:
     return value if value != "-1" or meaning is None else f"-1 ({meaning})"
 
 
-def format_size(size_bytes: int) -> str:
-    """Write a number of bytes for display."""
-    size = float(size_bytes)
-    for unit in ("B", "KiB", "MiB", "GiB"):
-        if abs(size) < 1024:
-            return f"{size:.0f} {unit}" if unit == "B" else f"{size:.1f} {unit}"
-        size /= 1024
-    return f"{size:.1f} TiB"
-
-
 def format_duration(seconds: float | None) -> str:
     """Write a duration for display; None means unknown."""
     if seconds is None:

@@ -1,6 +1,6 @@
-"""Parsers for integers, durations and sizes. They perform no I/O.
+"""Parses integers, durations and sizes, and formats sizes. It performs no I/O.
 
-The arithmetic is exact, so no value is changed by floating point. A result may be negative: each
+Parsing is exact, so no value is changed by floating point. A result may be negative: each
 caller checks its own range.
 """
 
@@ -167,3 +167,13 @@ def _duration_ns(text: str, rest: str) -> int:
         numerator, denominator = _scaled(number, _DURATION_NS[unit.lower()])
         total_ns += -(-numerator // denominator)
     return total_ns
+
+
+def format_size(size_bytes: int) -> str:
+    """Write a number of bytes for display."""
+    size = float(size_bytes)
+    for unit in ("B", "KiB", "MiB", "GiB"):
+        if abs(size) < 1024:
+            return f"{size:.0f} {unit}" if unit == "B" else f"{size:.1f} {unit}"
+        size /= 1024
+    return f"{size:.1f} TiB"

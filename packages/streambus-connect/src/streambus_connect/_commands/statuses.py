@@ -10,6 +10,7 @@ import msgspec
 from msgspec.structs import replace
 
 from streambus_client.errors import GroupNotFoundError, TopicNotFoundError
+from streambus_client.inputs.quantities import format_size
 from streambus_connect._commands.output import Output, table
 from streambus_connect._runtime.cluster import retained_offsets
 from streambus_connect._runtime.progress import measure
@@ -82,7 +83,7 @@ def _updated(status: Status, now: Status | ConfigError) -> Status:
 def _row(status: Status) -> dict[str, Any]:
     names = ("name", "type", "task", "state", "owner", "records", "dead_letters", "lag")
     size = status.retained_bytes
-    wal = None if size is None else f"{size // 2**20:,} MiB"
+    wal = None if size is None else format_size(size)
     return {name: getattr(status, name) for name in names} | {"retained_wal": wal}
 
 

@@ -16,9 +16,10 @@ from streambus_client._cli._options import (
     Yes,
     confirm,
 )
-from streambus_client._cli._output import format_size, write_object, write_rows
+from streambus_client._cli._output import write_object, write_rows
 from streambus_client._cli._runner import ExitCode, print_message
 from streambus_client.errors import RequestTimedOutError
+from streambus_client.inputs.quantities import format_size
 
 app = typer.Typer(
     help="Mirror another cluster's topics, and fail over to them.",

@@ -25,7 +25,6 @@ from streambus_client._cli._options import (
 )
 from streambus_client._cli._output import (
     format_setting,
-    format_size,
     to_json_value,
     write_object,
     write_rows,
@@ -38,6 +37,7 @@ from streambus_client.errors import (
     TopicExistsError,
     TopicNotFoundError,
 )
+from streambus_client.inputs.quantities import format_size
 from streambus_protocol import SHARE_KIND, FailureDomains
 
 app = typer.Typer(
