@@ -160,7 +160,9 @@ def test_refused_and_dry_resets_change_nothing(pipeline, sink, events):
     invalid = ["", "--to 4", "--to x", "--to @x", "--to ²", "--snapshot", "--to 0 --drop-slot"]
     for options in (*invalid, "--to 0 -t t:2", "--to 0 -t t -t other", "--to 0 t"):
         connect(pipeline, "reset", sink, "out", "-y", *options.split(), code=2)
-    assert "--yes" in connect(pipeline, "reset", sink, "out", "--to=1", code=2)
+    refused = connect(pipeline, "reset", sink, "out", "--to=1", code=2)
+    assert "streambus: cannot ask for confirmation" in refused
+    assert "pass --yes" in refused
     planned = rows(pipeline, "reset", sink, "out", "--to=1", "-t", "t:0", "--dry-run")
     assert planned == [{"topic": "t", "partition": 0, "before": None, "after": 1}]
     assert not events.execute("select * from positions")

@@ -135,7 +135,8 @@ def test_topic_commands(address: str, new_topic: NewTopic) -> None:
     assert run_here("delete", topic, "--dry-run").returncode == 0
     refused = run_here("delete", topic)
     assert refused.returncode == 2
-    assert b"--yes" in refused.stderr
+    assert b"streambus: cannot ask for confirmation" in refused.stderr
+    assert b"pass --yes" in refused.stderr
     assert run_here("delete", topic, "--yes").returncode == 0
     assert run_here("delete", topic, "--yes").returncode == 5
 

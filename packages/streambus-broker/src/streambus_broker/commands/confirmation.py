@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-import sys
-
 import typer
+
+from streambus_client.inputs.options import require_terminal
 
 
 def confirm(question: str, *, yes: bool) -> None:
@@ -16,9 +16,6 @@ def confirm(question: str, *, yes: bool) -> None:
     """
     if yes:
         return
-    if not sys.stdin.isatty():
-        raise typer.BadParameter(
-            "cannot prompt: stdin is not a terminal; pass --yes", param_hint="--yes"
-        )
+    require_terminal()
     if not typer.confirm(question, err=True):
         raise typer.Exit(1)

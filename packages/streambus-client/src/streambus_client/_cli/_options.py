@@ -136,11 +136,6 @@ def confirm(query: str, *, yes: bool) -> None:
     """
     if yes:
         return
-    import sys
-
-    if not sys.stdin.isatty():
-        raise typer.BadParameter(
-            "cannot prompt: stdin is not a terminal; pass --yes", param_hint="--yes"
-        )
+    options.require_terminal()
     if not typer.confirm(query, err=True):
         raise typer.Exit(1)

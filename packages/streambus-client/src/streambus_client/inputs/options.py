@@ -33,6 +33,21 @@ def usage_errors(option: str | None = None) -> Iterator[None]:
         raise typer.BadParameter(str(error), param_hint=option) from error
 
 
+class _NoTerminalError(typer.BadParameter):
+    """A usage error that blames no value. Typer exports no other class of usage errors."""
+
+    def format_message(self) -> str:
+        return self.message
+
+
+def require_terminal(subject: str = "confirmation", option: str = "--yes") -> None:
+    """Raise a usage error unless stdin is a terminal; ``option`` replaces the prompt."""
+    if sys.stdin is None or not sys.stdin.isatty():
+        raise _NoTerminalError(
+            f"cannot ask for {subject}, because stdin is not a terminal; pass {option}"
+        )
+
+
 def seconds(minimum: float = 0.0) -> Callable[[str | float], float]:
     """Make the parser of a duration in seconds: ``30``, ``0.5``, ``2m``, ``inf``."""
 

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Literal
 import typer
 
 from streambus_client import ClientError, Timestamp, TopicPartition
-from streambus_client.inputs.options import time_ms
+from streambus_client.inputs.options import require_terminal, time_ms
 from streambus_connect._commands.output import PARTLY_DONE, Output, print_message, table
 from streambus_connect._commands.statuses import current_statuses, read_reports
 from streambus_connect._failure_points import failure_points
@@ -87,8 +87,7 @@ class ResetCommand:
 
     def _confirm(self, session: Session, rows: _Rows) -> bool:
         if not (self.yes or self.dry_run):
-            if not sys.stdin.isatty():
-                raise typer.BadParameter("cannot prompt: stdin is not a terminal; pass --yes")
+            require_terminal()
             print(*_lines(rows), sep="\n")
             print("Records may be skipped or repeated. Reset? [y/N]: ", end="")
             if sys.stdin.readline().strip().lower() not in ("y", "yes"):

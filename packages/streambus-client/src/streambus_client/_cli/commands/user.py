@@ -2,7 +2,6 @@
 
 import getpass
 import os
-import sys
 from pathlib import Path
 from typing import Annotated
 
@@ -23,6 +22,7 @@ from streambus_client._cli._output import write_rows
 from streambus_client._cli._profile import profile
 from streambus_client._security import AUTHORITY, PASSWORD, USER
 from streambus_client.inputs import options
+from streambus_client.inputs.options import require_terminal
 from streambus_client.inputs.pem import read_pem
 from streambus_client.inputs.text import read_secret
 
@@ -109,8 +109,7 @@ def _password(user: str, file: str, ask: bool) -> str:
     if file and ask:
         raise typer.BadParameter("cannot be combined with --ask", param_hint="--password-file")
     if ask:
-        if not sys.stdin.isatty():
-            raise typer.BadParameter("cannot prompt: stdin is not a terminal", param_hint="--ask")
+        require_terminal("the password", "--password-file instead of --ask")
         found = getpass.getpass(f"Password of {user}: ")
         if found != getpass.getpass("Repeat the password: "):
             raise typer.BadParameter("the passwords do not match", param_hint="--ask")
