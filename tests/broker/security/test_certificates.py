@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 import pytest
 import typer
 
-from streambus_broker.commands.certificates import renew, rotate
+from streambus_broker.commands.certificates import _not_renewed_problem, renew, rotate
 from streambus_broker.embedded import EmbeddedBroker
 from streambus_broker.requests.certificates import CertificateRenewer
 from streambus_broker.security.authority import (
@@ -311,3 +311,7 @@ def test_external_ca_files_are_accepted(tmp_path: Path) -> None:
     with EmbeddedBroker(config) as broker, Admin(broker.address, security=root) as admin:
         admin.create_topic("t")
         check(broker)  # no signer is available, which is not an error
+
+
+def test_refused_drop_names_several_brokers_in_the_plural() -> None:
+    assert "brokers 2, 3 still have a certificate" in _not_renewed_problem(["2", "3"])

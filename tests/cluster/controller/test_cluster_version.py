@@ -38,6 +38,8 @@ def broker(number: int, level_min: int, level_max: int) -> c.RegisterBroker:
 
 
 def test_cluster_version_rises_when_all_brokers_support_it() -> None:
+    with pytest.raises(RefusedError, match="a newer release on brokers 1, 2;"):
+        state_machine.plan(cluster_of(1, 1), c.SetLevel(2))
     state = cluster_of(2, 1)
     with pytest.raises(RefusedError, match=r"level 2 needs a newer release on broker 2;"):
         state_machine.plan(state, c.SetLevel(2))

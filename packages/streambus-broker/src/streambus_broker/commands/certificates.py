@@ -203,10 +203,15 @@ def _check_renewed(authority: Authority, servers: str, timeout_s: float) -> None
                 " cut off; start it, or use --force and `streambus security issue` for it"
             )
     if not_renewed:
-        _fail(
-            f"nothing was changed: broker {', '.join(not_renewed)} still has a certificate"
-            " from the old CA, and would be cut off; the broker renews it within ten minutes"
-        )
+        _fail(_not_renewed_problem(not_renewed))
+
+
+def _not_renewed_problem(node_ids: list[str]) -> str:
+    noun, verb = ("broker", "has") if len(node_ids) == 1 else ("brokers", "have")
+    return (
+        f"nothing was changed: {noun} {', '.join(node_ids)} still {verb} a certificate from the old"
+        " CA, and would be cut off; each broker renews its certificate within ten minutes"
+    )
 
 
 def token(

@@ -42,9 +42,10 @@ def check_upgrade(state: ClusterState, level: int) -> None:
         )
     lacking = sorted(each.broker_id for each in state.brokers.values() if each.level_max < level)
     if lacking and level > current:
+        noun = "broker" if len(lacking) == 1 else "brokers"
         raise RefusedError(
             ErrorCode.UNSUPPORTED_VERSION,
-            f"level {level} needs a newer release on broker {', '.join(map(str, lacking))};"
+            f"level {level} needs a newer release on {noun} {', '.join(map(str, lacking))};"
             " install it there and restart, or remove brokers that do not come back",
         )
 

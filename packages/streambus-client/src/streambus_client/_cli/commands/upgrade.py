@@ -82,7 +82,8 @@ def restart(
             host = members[0].host_id
             if host is not None and len(members) < len(members_on(cluster, host)):
                 host = None
-            subject = f"host {host}" if host else f"broker {', '.join(map(str, together))}"
+            noun = "broker" if len(together) == 1 else "brokers"
+            subject = f"host {host}" if host else f"{noun} {', '.join(map(str, together))}"
             print_message(f"restarting {subject} ({done} of {len(rounds)})")
             if run is not None:
                 for command in dict.fromkeys(_command(run, each) for each in members):
