@@ -8,7 +8,7 @@ import pytest
 
 from streambus_broker import EmbeddedBroker
 from streambus_broker.network.peers import connect
-from streambus_client import Admin, Producer, QueueConsumer
+from streambus_client import Admin, Avro, Producer, QueueConsumer, Topic
 from streambus_client.errors import NotAllowedError
 from tests.broker.conftest import config_for
 from tests.broker.console.conftest import HOSTILE, ConsoleClient
@@ -101,6 +101,23 @@ def test_jobs_are_listed_in_pages(broker):
     assert site.get("jobs", name="none").status == 404
     for wrong in ("state", "cursor", "topic"):
         assert site.get("jobs", name="mail", **{wrong: "x"}).status == 400
+
+
+def test_table_of_jobs_decodes_by_schema_and_json_keeps_the_bytes(broker):
+    fields = [{"name": "to", "type": "string"}]
+    codec = Avro(schema={"type": "record", "name": "Mail", "fields": fields})
+    with Producer(broker.address) as producer:
+        for to in ("ann", "x" * 5000):
+            topic = Topic("jobs", key=codec, value=codec)
+            producer.send(topic, {"to": to}, key={"to": "key"}, delay_ms=DAY_MS)
+        producer.send("jobs", b"\0plain", delay_ms=DAY_MS)
+    table = run_line("streambus group jobs mail --state delayed", broker.address).stdout
+    whole, cut, plain = table.decode().splitlines()[2:]
+    assert whole.replace(" ", "").endswith('{"to":"key"}{"to":"ann"}')
+    assert cut.endswith("(schema 1, not decoded)")
+    assert plain.endswith(r"\x00plain")
+    listed = as_json(broker, "group jobs mail --state delayed")["jobs"]
+    assert listed[1]["value"] == "\0\0\0\0\1\6ann"
 
 
 def test_describe_explains_why_jobs_do_not_run(broker):

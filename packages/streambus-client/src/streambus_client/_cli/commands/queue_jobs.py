@@ -1,12 +1,14 @@
 """``streambus group jobs``: lists a queue's running, delayed or dead jobs."""
 
 import time
-from dataclasses import asdict
+from collections.abc import Sequence
+from dataclasses import asdict, replace
 from enum import StrEnum
 from typing import Annotated, Any
 
 import typer
 
+from streambus_client import Admin, decode_payloads
 from streambus_client._admin.queue_jobs import LIMIT_MAX, JobInfo
 from streambus_client._cli._admin import open_admin
 from streambus_client._cli._json_records import encode_field
@@ -18,6 +20,7 @@ from streambus_client._cli._output import (
     write_rows,
 )
 from streambus_client._cli._runner import print_message
+from streambus_client.errors import ClientError
 
 _CELL_CHARACTERS_MAX = 48
 
@@ -49,9 +52,10 @@ def jobs(
     """List a queue's running, delayed or dead jobs."""
     with open_admin(brokers, timeout_s) as admin:
         page = admin.list_jobs(name, state.value, topic=topic, limit=limit, cursor=cursor)
+        shown = _decoded(page.jobs, admin) if output is Output.table else []
     if output is Output.table:
         now_s = time.time()
-        write_rows(drop_empty_columns([_table_row(each, now_s) for each in page.jobs]), output)
+        write_rows(drop_empty_columns([_table_row(each, now_s) for each in shown]), output)
     elif output is Output.json:
         write_object(asdict(page) | {"jobs": list(map(_json_row, page.jobs))}, output)
     else:
@@ -62,6 +66,23 @@ def jobs(
         print_message(f"more may follow: continue with --cursor {page.next_cursor}")
     elif not page.jobs and output is Output.table:
         print_message(f"no {state.value} jobs found")
+
+
+def _decoded(listed: Sequence[JobInfo], admin: Admin) -> list[JobInfo]:
+    """Replace the keys and values that have a schema by their JSON."""
+    fields = [field for job in listed for field in (job.key, job.value)]
+    try:
+        results = decode_payloads(fields, admin)
+    except ClientError as error:
+        print_message(f"not decoded: {error}")
+        results = []
+    for index, each in enumerate(results):
+        if each and not each.problem:
+            fields[index] = each.text.encode()
+        elif each and not each.retriable:  # the schema exists; a listing cuts off long fields
+            fields[index] = f"(schema {each.schema_id}, not decoded)".encode()
+    rows = zip(listed, fields[::2], fields[1::2], strict=True)
+    return [replace(job, key=key, value=value) for job, key, value in rows]
 
 
 def _json_row(job: JobInfo) -> dict[str, Any]:
