@@ -5,7 +5,9 @@ use_directory_urls: false
 theme:
   name: readthedocs
   highlightjs: false
+  sticky_navigation: false  # or the menu scrolls with the page
 extra_css: [site.css]
+extra_javascript: [site.js]
 hooks:
   - tools/site_hooks.py  # builds `nav` from docs/README.md
   - tools/reference.py
