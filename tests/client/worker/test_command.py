@@ -151,7 +151,7 @@ def test_failures_are_charged_to_their_own_jobs(site, kind):
     attempts |= dict.fromkeys(["wait", "give up", "pool", "large"], 1)
     assert Counter(each.name for each in site.calls()) == attempts
     assert {each.attempt for each in site.calls() if each.name in ("fine", "postpone")} == {1}
-    assert "raise UnpicklableError(status=500)" in site.log()
+    assert site.log().count("raise UnpicklableError(status=500)") == 2  # once for each attempt
 
 
 @pytest.mark.real_time
@@ -420,6 +420,7 @@ def test_group_without_dead_letters_stops_at_a_failed_record(site):
     site.send("give up")
     assert site.start("--group billing").wait(60) == 1
     assert site.log().endswith("stopped by GiveUp: no address\n")
+    assert site.log().count("Traceback") == 1
 
 
 @pytest.mark.parametrize(
