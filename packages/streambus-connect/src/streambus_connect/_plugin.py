@@ -278,6 +278,10 @@ class Source(Plugin, ABC):
         """Test the external system, without changing it. ``open`` is not called first."""
         return ()
 
+    def samples_of_check(self) -> Iterable[SourceRecord]:
+        """Unwritten records that ``check`` has seen. Their topics' sinks are tested on them."""
+        return ()
+
     def topics(self) -> Iterable[str]:
         """The topics for which ``check`` tests the grants. A trailing ``*`` marks a prefix."""
         return ()
@@ -321,6 +325,10 @@ class Sink(Plugin, ABC):
     def rival_positions(self, partitions: list[TopicPartition]) -> dict[str, Positions]:
         """The positions of other sinks in this destination, by name, to detect a renamed sink."""
         return {}
+
+    def remedy_for(self, value: bytes | None) -> str:
+        """A change of the settings that would make a refused value valid, if one is known."""
+        return ""
 
     def recover(self, partitions: list[TopicPartition]) -> None:
         """Finish what a crashed writer has committed. A new owner calls it after ``positions``."""

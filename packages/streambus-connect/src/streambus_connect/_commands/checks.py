@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import shlex
+import time
 from contextlib import contextmanager, suppress
 from dataclasses import replace
 from fnmatch import fnmatchcase
 from textwrap import indent
 from typing import TYPE_CHECKING, Any
 
+from streambus_client import RecordColumns
 from streambus_client.errors import NotAllowedError
 from streambus_connect._commands.output import CHECK_FAILED, DEFAULT_BROKERS, USAGE, Output
-from streambus_connect._config.options import SourceOptions, is_topic_name
+from streambus_connect._config.options import SinkOptions, SourceOptions, is_topic_name
 from streambus_connect._plugin import Finding, Position, PositionFinding, Sink, Source
 from streambus_connect._rows.tables import TableSink, TableSource
 from streambus_connect._runtime.checkpoints import checkpoint_topic, stored_position
@@ -26,9 +28,10 @@ from streambus_connect.errors import ConfigError, ConnectError, GapError, Outage
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
 
-    from streambus_client import RecordColumns, TopicPartition
+    from streambus_client import TopicPartition
     from streambus_connect._commands.session import Session
     from streambus_connect._config.file import Section
+    from streambus_connect._plugin import SourceRecord
     from streambus_connect._runtime.task import Task
 
 _SAMPLE_OFFSETS, _SAMPLE_PARTITIONS = 20, 3
@@ -37,7 +40,7 @@ _SAMPLE_OFFSETS, _SAMPLE_PARTITIONS = 20, 3
 def check_connectors(session: Session, output: Output) -> int:
     """Print the findings of all connectors, and return the exit code."""
     rows, lines, code = [], [], 0
-    planned: set[str] = set()
+    planned: dict[str, list[SourceRecord]] = {}
     for section in sorted(session.sections, key=lambda each: each.kind == "sink"):
         notes = []
         try:
@@ -77,8 +80,8 @@ def _invalid_settings(session: Session, section: Section, error: ConfigError) ->
 
 
 class _Check:
-    def __init__(self, task: Task, planned: set[str]) -> None:
-        self._planned = planned  # the topics that the connectors checked so far will write
+    def __init__(self, task: Task, planned: dict[str, list[SourceRecord]]) -> None:
+        self._planned = planned  # the topics that earlier connectors will write, with samples
         self._task = task
         self._findings: list[Finding] = []
         self._topics: set[str] | None = None  # None if the brokers are unavailable
@@ -166,7 +169,7 @@ class _Check:
     def _writes(self, topic: str, **options: Any) -> None:
         self._needs("write", topic)
         if is_topic_name(topic):
-            self._planned.add(topic)
+            self._planned.setdefault(topic, [])
         if self._topics is None or topic in self._topics:
             return
         if "*" in topic:
@@ -191,6 +194,18 @@ class _Check:
         for each in source.check(position):
             if is_known or not isinstance(each, PositionFinding):
                 self._findings.append(each)
+        for record in source.samples_of_check():
+            self._planned.setdefault(options.renamed(record.topic), []).append(record)
+
+    def _planned_samples(self, sampled: set[str]) -> Iterator[RecordColumns]:
+        """The sources' samples for the sink's topics that have no records yet."""
+        options = self._task.connector.options
+        assert isinstance(options, SinkOptions)
+        for topic, records in self._planned.items():
+            if records and options.reads(topic) and topic not in sampled:
+                times_ms = [int(time.time() * 1000)] * len(records)
+                keys, values = [x.key for x in records], [x.value for x in records]
+                yield RecordColumns(topic, 0, range(len(records)), times_ms, keys, values, None)
 
     def _sink(self, sink: Any) -> None:
         task = self._task
@@ -213,6 +228,7 @@ class _Check:
                     samples += task.cluster.read(
                         {x: offsets[x][-_SAMPLE_OFFSETS:] for x in largest}
                     )
+        samples += self._planned_samples({each.topic for each in samples})
         with self._step():
             self._findings.extend(sink.check(samples))
         if retained:

@@ -129,6 +129,12 @@ class FilesSink(LakeSink):
         for where, log in logs.items():
             log.commit(new[where], files(where))
 
+    def remedy_for(self, value: bytes | None) -> str:
+        """The format ``lines`` refuses line breaks, which the other formats can hold."""
+        if (remedy := super().remedy_for(value)) and self.settings.format == "lines":
+            return 'set format = "jsonl" and text_column = "line"'
+        return remedy
+
     def _rehearse(self, topic: str, batches: list[RecordColumns]) -> None:  # noqa: ARG002 - shared
         self._store.check()
         self._convert(chunks_of(batches), is_rehearsal=True)

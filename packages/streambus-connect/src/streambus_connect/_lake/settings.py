@@ -27,6 +27,7 @@ class LakeSettings:
     columns: dict[str, str] = field(default_factory=dict)
     metadata: tuple[_Part, ...] = ()
     unwrap: bool = False
+    text_column: str | None = None
 
     def __post_init__(self) -> None:
         if re.search(r"^$|^\w+:/|://", self.path) and not _URL.fullmatch(self.path):
@@ -43,6 +44,11 @@ class LakeSettings:
             raise ConfigError("columns", "has names that differ only by case; remove one")
         for name, kind in self.columns.items():
             declared_field(name, kind)
+        if self.text_column is not None:
+            if not re.fullmatch(r"[^\W_]\w*", self.text_column):
+                raise ConfigError("text_column", 'must be a simple name, such as "line"')
+            if self.unwrap:
+                raise ConfigError("text_column", "excludes unwrap; remove one")
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -64,6 +70,7 @@ class FilesSettings(LakeSettings):
             "columns": self.format != "parquet" and self.columns,
             "metadata": self.format == "lines" and self.metadata,
             "unwrap": self.format == "lines" and self.unwrap,
+            "text_column": self.format == "lines" and self.text_column,
         }
         for key in filter(unsupported.get, unsupported):
             raise ConfigError(key, f"does not suit the format {self.format}; remove it")
@@ -83,7 +90,7 @@ class DeltaSettings(LakeSettings):
     def __post_init__(self) -> None:
         super().__post_init__()
         for key in (
-            ("metadata", "unwrap")
+            ("metadata", "unwrap", "text_column")
             if self.mode == "cdc"
             else ("key", "exclusive", "follow_migrations")
         ):

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 import pyarrow as pa
 
-from streambus_client import RecordColumns
+from streambus_client import RecordColumns, TopicPartition
 from streambus_client.stores.options import parse_options
 from streambus_connect._config.options import expand_home
 from streambus_connect._lake.columns import Rules
@@ -19,7 +19,7 @@ from streambus_connect._lake.store import Bucket, Folder
 from streambus_connect._lake.writer_schemas import WriterSchemas
 from streambus_connect._plugin import Finding, Sink
 from streambus_connect._rows.changes import Origin, Row, is_envelope, refuse
-from streambus_connect._rows.reader import RowReader, origins_of
+from streambus_connect._rows.reader import RowReader, is_plain_text, origins_of
 from streambus_connect.errors import InvalidRecordError, OutageError
 
 if TYPE_CHECKING:
@@ -75,6 +75,19 @@ def chunks_of(batches: list[RecordColumns]) -> list[list[RecordColumns]]:
     return chunks
 
 
+def _text_rows(batches: list[RecordColumns], column: str) -> list[Any]:
+    """Make each value a row of one column; a tombstone stays None."""
+    rows, invalid = [], {}
+    values = (value for each in batches for value in each.values)
+    for origin, value in zip(origins_of(batches), values, strict=True):
+        try:
+            rows.append(None if value is None else {column: value.decode()})
+        except UnicodeDecodeError:
+            invalid[origin] = "the value is not UTF-8 text"
+    refuse(invalid)
+    return rows
+
+
 class LakeSink(Sink):
     """Writes each topic to a folder of its own."""
 
@@ -91,7 +104,7 @@ class LakeSink(Sink):
         declared = [declared_field(*each) for each in settings.columns.items()]
         declared += [pa.field(f"_{each}", _METADATA[each][0]) for each in settings.metadata]
         self._declared = {each.name.lower().replace("[].", "."): each for each in declared}
-        self._values_are_rows = not (settings.unwrap or settings.metadata)
+        self._values_are_rows = not (settings.unwrap or settings.metadata or settings.text_column)
 
     def _open(self, path: str) -> Folder | Bucket:
         if "://" in path:
@@ -100,7 +113,9 @@ class LakeSink(Sink):
 
     def _columns(self, stored: Any, batches: list[RecordColumns]) -> tuple[Any, Rules]:
         """Extend the stored columns by the declared ones, and then by the records' schemas."""
-        written, has_schemas = self._schemas.types(batches)
+        written, has_schemas = (
+            ([], False) if self.settings.text_column else self._schemas.types(batches)
+        )
         rules = Rules(
             declared=self._declared,
             stored=dict(walk(pa.struct(list(stored)))),
@@ -124,7 +139,8 @@ class LakeSink(Sink):
 
     def _rows(self, batches: list[RecordColumns]) -> list[tuple[Origin, Row]]:
         """Decode the records that become rows."""
-        values, parts = self._reader.values(batches), self.settings.metadata
+        column, parts = self.settings.text_column, self.settings.metadata
+        values = _text_rows(batches, column) if column else self._reader.values(batches)
         if self.settings.unwrap:
             values = [each.get("after") if is_envelope(each) else each for each in values]
         invalid = {}
@@ -147,6 +163,12 @@ class LakeSink(Sink):
         refuse(invalid | {origin: reason for origin, row in rows if type(row) is not dict})
         return rows
 
+    def remedy_for(self, value: bytes | None) -> str:
+        """Suggest ``text_column`` for plain text, unless the sink expects envelopes."""
+        if self._unwraps or self.settings.text_column or not is_plain_text(value):
+            return ""
+        return 'set text_column = "line" if the topic holds plain text'
+
     @abstractmethod
     def _rehearse(self, topic: str, batches: list[RecordColumns]) -> None:
         """Test a topic's destination, and convert records as for a write."""
@@ -155,14 +177,27 @@ class LakeSink(Sink):
         """Test the store, and whether recent records fit the stored columns."""
         topics = {each.topic for each in samples} or {self.context.topics[0].replace("*", "x")}
         for topic in sorted(topics):
+            batches = [each for each in samples if each.topic == topic]
             try:
-                self._rehearse(topic, [each for each in samples if each.topic == topic])
+                self._rehearse(topic, batches)
             except (OutageError, OSError) as error:
                 yield Finding(str(error), "correct path or storage_options, or grant access")
                 return
             except InvalidRecordError as error:
-                remedy = f'to skip such records, set dead_letters = "{self.context.name}.dead"'
                 if error.records:
-                    yield Finding(
-                        f"a record of {topic} is invalid: {error}", remedy, is_error=False
-                    )
+                    yield self._invalid_samples(batches, error)
+
+    def _invalid_samples(self, batches: list[RecordColumns], error: InvalidRecordError) -> Finding:
+        """An error if all samples are unwritten and need another setting; otherwise a warning."""
+        records = [x for each in batches for x in each.records() if x.value is not None]
+        fixes = [self.remedy_for(x.value) if x[:3] in error.records else "" for x in records]
+        topic = batches[0].topic
+        if fixes and all(fixes):
+            stored = self.positions(list({TopicPartition(*each[:2]) for each in batches}))
+            starts = {where.partition: each.offset for where, each in stored.items()}
+            if all(each.offset >= starts.get(each.partition, 0) for each in records):
+                return Finding(f"the records of {topic} are invalid: {error}", fixes[0])
+        remedy = f'to skip such records, set dead_letters = "{self.context.name}.dead"'
+        if fix := next(filter(None, fixes), ""):
+            remedy = f"{fix}; {remedy}"
+        return Finding(f"a record of {topic} is invalid: {error}", remedy, is_error=False)

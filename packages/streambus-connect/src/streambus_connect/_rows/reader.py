@@ -116,6 +116,11 @@ def _differ(old: Row, new: Row, names: Sequence[str]) -> bool:
     return any(old.get(each) != new.get(each) for each in names)
 
 
+def is_plain_text(value: bytes | None) -> bool:
+    """Whether a value begins neither like a JSON object nor with a schema id."""
+    return value is not None and not value.lstrip().startswith((b"{", b"\0"))
+
+
 def origins_of(batches: Sequence[RecordColumns]) -> list[Origin]:
     """The topic, partition and offset of each record."""
     return [(each.topic, each.partition, offset) for each in batches for offset in each.offsets]
@@ -236,7 +241,9 @@ class RowReader:
                 else:
                     values.append(None if payload is None else parse(payload))
             except (*MALFORMED, msgspec.DecodeError) as error:
-                invalid[origin] = f"cannot decode the {part}: {error}"
+                is_text = isinstance(error, msgspec.DecodeError) and is_plain_text(payload)
+                cause = "it is not a JSON object" if is_text else error
+                invalid[origin] = f"cannot decode the {part}: {cause}"
         refuse(invalid)
         return values
 

@@ -50,9 +50,9 @@ class RefusedRecordError(FatalError):
         finding: The problem and its remedy.
     """
 
-    def __init__(self, topic: str, partition: int, offset: int, reason: str) -> None:
+    def __init__(self, topic: str, partition: int, offset: int, reason: str, fix: str = "") -> None:
         problem = f"invalid record at offset {offset} of {topic}[{partition}]: {reason}"
-        remedy = "fix the destination, or set dead_letters to skip it"
+        remedy = f"{fix or 'fix the destination'}, or set dead_letters to skip it"
         super().__init__(problem, remedy=remedy)
         self.topic, self.finding = topic, Finding(problem, remedy)
 
@@ -249,7 +249,8 @@ class Destination:
                         self.dead_letter(topic, record, reasons[record[:3]])
             return [], select(batches, [not each for each in is_invalid])
         if is_invalid[0]:
-            raise RefusedRecordError(*ids[0], reasons[ids[0]])
+            value = next(value for each in batches for value in each.values)
+            raise RefusedRecordError(*ids[0], reasons[ids[0]], self._sink.remedy_for(value))
         cut = is_invalid.index(True) if any(is_invalid) else len(ids) // 2
         return _split(batches, cut)
 

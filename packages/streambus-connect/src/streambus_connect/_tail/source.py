@@ -37,6 +37,8 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
     from pathlib import Path
 
+_SAMPLE_LINES = 20
+
 
 @dataclass(frozen=True, kw_only=True)
 class TailSettings:
@@ -114,6 +116,7 @@ class TailSource(Source):
         self._joiner = rule and Joiner(rule, self._tracker)
         self._turns: dict[str, list[TailedFile]] = {}  # files with unread lines, by name
         self._scan_at = 0.0
+        self._samples: list[SourceRecord] = []
 
     def open(self, position: Json | None) -> None:
         """Find the files of a position."""
@@ -228,9 +231,12 @@ class TailSource(Source):
                 turns.setdefault(file.cursor.name, []).append(file)
         self._turns = {name: files for name, files in turns.items() if files}
 
+    def _key(self, file: TailedFile) -> bytes | None:
+        return os.fsencode(file.cursor.name) if self.settings.key == "path" else None
+
     def _read_turn(self, files: list[TailedFile], records_max: int) -> list[SourceRecord]:
         file = files[0]
-        key = os.fsencode(file.cursor.name) if self.settings.key == "path" else None
+        key = self._key(file)
         if self._joiner:
             records = self._joiner.read(files, self.settings.topic, key, records_max)
         else:
@@ -266,12 +272,20 @@ class TailSource(Source):
         self.open(position)
         for file in [each for each in self._tracker.files if each.has_unread]:
             count = len(problems)
-            self._read_chunk(file, None, 1)
+            lines = self._read_chunk(file, self._key(file), _SAMPLE_LINES)
+            self._samples += lines[: _SAMPLE_LINES - len(self._samples)]
             if len(problems) == count and not file.is_compressed and self._seek(file):
                 self._warn_of_last_line(file)
         yield from dict.fromkeys(problems)
         for state in self._states():
             yield Finding(state.problem, state.remedy, is_error=state.phase == "paused")
+
+    def samples_of_check(self) -> list[SourceRecord]:
+        """The first unread lines, unless they may be parts of a multi-line JSON object."""
+        lines = [each for each in self._samples if not each.error]
+        if self._joiner and any((each.value or b"").lstrip().startswith(b"{") for each in lines):
+            return []
+        return lines
 
     def reset(self, position: Json | None, request: Reset) -> Json | None:
         """``latest`` skips the complete lines of all files, and ``accept-gap`` only lost ones."""
