@@ -96,6 +96,13 @@ def test_conversion_is_noticed_before_the_next_change(shop, column):
     assert any(each.is_error and f"pay.{column}" in each.remedy for each in shop.context.tables)
 
 
+def test_stored_rows_and_changes_are_compared_alike(shop):
+    texts = [x * n + end for x in "aAé%" for n in (0, 4, 5, 11, 12, 13) for end in ("", " ")]
+    each = f"unnest(array{texts})"
+    found = shop.sql(f"select x, y from {each} x, {each} y where {repeats._repeats_sql('x', 'y')}")
+    assert set(found) == {(x, y) for x in texts for y in texts if repeats._repeats(x, y)}
+
+
 def test_ordinary_rewrites_withhold_nothing(shop):
     shop.sql("alter table pay add kind text default 'ordinary', add n int")
     shop.open(**EXCLUDED).drain()

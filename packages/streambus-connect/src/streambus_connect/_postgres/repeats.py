@@ -35,18 +35,15 @@ _COMPARISONS_MAX = 200_000
 _HORIZON = "SELECT pg_snapshot_xmin(pg_current_snapshot())"
 _IS_OLDER = "age(xmin) > age('{}'::xid) AND pg_snapshot_xmax(pg_current_snapshot()) < '{}'"
 _PAIRS = """
-    SELECT DISTINCT json_build_array(o.number, CASE
-        WHEN c.value = o.value OR length(o.value) >= {text} AND strpos(c.value, o.value) > 0
-        THEN c.number ELSE 0 END)::jsonb
+    SELECT DISTINCT json_build_array(o.number, CASE WHEN {repeats} THEN c.number ELSE 0 END)::jsonb
     FROM (SELECT {names} FROM {table} WHERE {condition} LIMIT {rows}) t,
         LATERAL (VALUES {originals}) o(number, value), LATERAL (VALUES {copies}) c(number, value)
     WHERE length(o.value) >= (ARRAY{lengths})[array_position(ARRAY{numbers}, o.number)]
         AND o.value !~ '^{short}$'
 """
 _COUNTS = """
-    SELECT json_build_array(count(*), count(*) FILTER (WHERE
-        copy = original AND length(original) >= {equal}
-        OR strpos(copy, original) > 0 AND length(original) >= {text}))
+    SELECT json_build_array(
+        count(*), count(*) FILTER (WHERE {repeats} AND length(original) >= {length}))
     FROM (SELECT concat({original}) COLLATE "C", concat({copy}) COLLATE "C" FROM {table})
         t(original, copy)
 """
@@ -55,6 +52,12 @@ _MIGRATION_ROWS_MIN = 10
 
 def _repeats(value: str | None, original: str) -> bool:
     return value == original or (len(original) >= TEXT_LENGTH_MIN and original in (value or ""))
+
+
+def _repeats_sql(value: str, original: str) -> str:
+    """`_repeats` for stored rows, which are too many to fetch. The arguments are SQL."""
+    is_inside = f"length({original}) >= {TEXT_LENGTH_MIN} AND strpos({value}, {original}) > 0"
+    return f"({value} = {original} OR {is_inside})"
 
 
 def _length_min(exclusions: Exclusions, oid: int, number: int) -> int:
@@ -87,7 +90,7 @@ def _stored_pairs(
         copies=", ".join(copies) or "(0, '')",
         lengths=list(lengths.values()),
         numbers=list(lengths),
-        text=TEXT_LENGTH_MIN,
+        repeats=_repeats_sql("c.value", "o.value"),
         short=SHORT_NUMBER.pattern,
     )
     return set(query_rows(connection, tuple[int, int], query))
@@ -105,8 +108,8 @@ def _is_isolated(connection: Connection, table: Table, original: int, copy: int)
         table=table.sql,
         original=names[original],
         copy=names[copy],
-        equal=LENGTH_MIN,
-        text=TEXT_LENGTH_MIN,
+        length=LENGTH_MIN,
+        repeats=_repeats_sql("copy", "original"),
     )
     counts = query_rows(connection, tuple[int, int], query)
     return any(0 < repeats < min(rows / 2, _MIGRATION_ROWS_MIN) for rows, repeats in counts)
