@@ -8,7 +8,10 @@ import pytest
 
 from streambus_client import Producer
 from streambus_connect._commands.output import command_arguments
+from streambus_connect._runtime import checkpoints
 from streambus_connect._runtime.checkpoints import checkpoint_topic
+from streambus_connect._tail import position
+from tests.client import test_portability as like_windows
 from tests.connect.commands import paste, rows
 from tests.connect.events import SINK, SOURCE, Events, numbers
 from tests.connect.lake.lakes import Lake
@@ -156,3 +159,35 @@ def test_remedies_of_check_lead_to_the_brokers_a_topic_and_dead_letters(pipeline
     lake.file.write_text(lake.file.read_text() + invalid["remedy"].partition(" set ")[2])
     pipeline.start(lake.file).wait_for_records(1)
     assert (lake.rows(), pipeline.values("out.dead", 1)) == ([{"id": 1}], [b"{"])
+
+
+@pytest.mark.parametrize("layout", [checkpoints, position], ids=["checkpoint", "tail"])
+def test_upgrade_continues_at_the_position_of_a_newer_release(pipeline, monkeypatch, layout):
+    """The newer release is this code with a higher version of one layout."""
+    (log := pipeline.folder / "app.log").write_text("0\n")
+    file = pipeline.source(type="tail", paths=["app.log"], topic="t")
+
+    def run_newer_release():
+        with monkeypatch.context() as patch:
+            patch.setattr(layout, "_VERSION", layout._VERSION + 1)
+            (running := pipeline.start(file)).wait_for_records(1)
+            running.stop()
+
+    run_newer_release()
+    log.write_text("0\n1\n")
+    assert remedy_of(pipeline, file, pipeline.start(file)) == "upgrade streambus-connect"
+    assert pipeline.values("t", 1) == numbers(1)
+    run_newer_release()
+    assert pipeline.values("t", 2) == numbers(2)
+
+
+def test_file_that_is_refused_on_windows_runs_on_linux(pipeline):
+    """Windows is imitated, and this system takes the place of WSL."""
+    (pipeline.folder / "app.log").write_text("0\n1\n")
+    file = pipeline.source(type="tail", paths=["app.log"], topic="t")
+    done = like_windows.run(like_windows.COMMAND, "connect", "run", file, "-b", pipeline.address)
+    [line] = done.stderr.splitlines()
+    assert done.returncode == 1
+    assert line.endswith("use WSL or a container")
+    pipeline.start(file)
+    assert pipeline.values("t", 2) == numbers(2)

@@ -8,6 +8,7 @@ import json
 import lzma
 import os
 import resource
+import shlex
 import shutil
 import socket
 import subprocess
@@ -732,6 +733,53 @@ def test_reset_skips_a_file_once_it_is_readable(tail):
     tail.stop()
     append(b"2\n")
     assert tail.lines() == [b"2"]
+
+
+@pytest.mark.parametrize("owner", ["source", "other"])
+@pytest.mark.parametrize("denied", ["sub/app.log", "sub/app.log.1", "sub"])
+def test_printed_command_makes_a_file_readable(tail, denied, owner):
+    if owner == "other" and (os.geteuid() or not shutil.which("setfacl")):
+        pytest.skip("needs root and setfacl")
+    tail.paths, log = ("sub/app.log",), Path("sub/app.log")
+    log.parent.mkdir()
+    append(b"1\n2\n", log)
+    assert tail.lines(1) == [b"1"]
+    tail.stop()
+    if denied.endswith(".1"):
+        rotate(log)
+    Path(denied).chmod(0)
+    if owner == "other":
+        shutil.chown(denied, "nobody")
+    with ThreadPoolExecutor(1, initializer=drop_capabilities) as thread:
+        assert thread.submit(tail.lines).result(60) == []
+        [state] = tail.context.tables
+        subprocess.run(shlex.split(state.remedy.split("`")[1]), check=True)
+        append(b"3\n", log)
+        assert (thread.submit(tail.lines).result(60), tail.states()) == ([b"2", b"3"], [])
+
+
+def test_reset_that_a_rotation_interrupts_succeeds_when_it_is_repeated(tail, monkeypatch):
+    append(b"1\n")
+    append(b"1\n", "b.log")
+    opened = []
+
+    def rotate_before_reopening(path, *arguments, real=os.open):
+        if path in opened:
+            rotate(Path(path))
+        opened.append(path)
+        return real(path, *arguments)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(resource, "getrlimit", lambda _: (4, 4))  # only one file stays open
+        patch.setattr(os, "open", rotate_before_reopening)
+        with pytest.raises(OutageError) as caught:
+            tail.create().reset(None, Reset("latest"))
+    assert caught.value.remedy == "try again"
+    tail.position = tail.create().reset(None, Reset("latest"))
+    tail.stop()
+    append(b"2\n")
+    append(b"3\n", "b.log")
+    assert sorted(tail.lines()) == [b"2", b"3"]
 
 
 def drop_capabilities():

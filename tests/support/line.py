@@ -25,12 +25,14 @@ class Line:
         targets: The address behind each proxy's address.
         carried: The bytes so far, by direction: ``up`` is towards the server, ``down`` is back.
         drops: Decides whether a piece that a client has sent is discarded.
+        edits: Returns what is delivered in place of a piece, in either direction.
     """
 
     def __init__(self, rtt_ms=0.0, mbit=None):
         self.rtt_ms, self.mbit = rtt_ms, mbit
         self.silent, self.targets, self.carried = set(), {}, Counter()
         self.drops = lambda _: False
+        self.edits = lambda data: data
         self._is_narrow = mbit is not None
         self._free_at = {"up": 0.0, "down": 0.0}
         self._tasks = set()
@@ -126,7 +128,7 @@ class Line:
                 begins = max(self._free_at[direction], loop.time() - _BURST_S)
                 self._free_at[direction] = begins + len(data) * 8 / (mbit * 1e6)
             await asyncio.sleep(self._free_at[direction] - loop.time())
-            await in_flight.put((loop.time() + self.rtt_ms / 2000, data))
+            await in_flight.put((loop.time() + self.rtt_ms / 2000, self.edits(data)))
             if not data:
                 return
 

@@ -7,9 +7,12 @@ from typing import NamedTuple
 
 import pytest
 
-from streambus_connect.errors import FatalError
-from tests.connect.postgres.driver import TABLE, Driver, events
+from streambus_connect._postgres import pgoutput
+from streambus_connect.errors import FatalError, OutageError
+from tests.connect.postgres.driver import TABLE, Driver, events, ids
+from tests.support.line import Line
 from tests.support.postgres import Postgres
+from tests.support.waiting import wait_until
 
 
 class Case(NamedTuple):
@@ -145,6 +148,51 @@ def test_remedies_prepare_a_new_server():
         server.start()
         assert not shop.check()
         assert_replicates(shop)
+
+
+@pytest.fixture
+def line(shop, postgres):
+    """A proxy between the source and its server."""
+    address = f"127.0.0.1:{postgres.port}"
+    with Line() as opened:
+        shop.settings["url"] = shop.url.replace(address, opened.proxy(address))
+        yield opened
+        shop.close()
+
+
+def test_old_server_is_untouched_until_it_is_upgraded(shop, line):
+    """The proxy makes the server report version 13 until the upgrade."""
+    shop.sql(TABLE)
+    line.edits = lambda data: re.sub(rb"(?<=server_version\0)\d\d", b"13", data)
+    assert [each.remedy for each in shop.errors()] == ["upgrade to 14 or later"]
+    with pytest.raises(OutageError, match="upgrade to 14 or later"):
+        shop.open()
+    assert shop.sql("table pg_replication_slots") == shop.sql("table pg_publication") == []
+    line.edits = lambda data: data
+    assert not shop.errors()
+    assert_replicates(shop)
+
+
+def request_messages(data):
+    """Make the server also send the messages of `pg_logical_emit_message`."""
+    if b"START_REPLICATION" not in data:
+        return data
+    query = data[5:].replace(b"(proto_version", b"(messages 'true', proto_version")
+    return b"Q" + (len(query) + 4).to_bytes(4) + query
+
+
+def test_upgrade_delivers_the_changes_around_an_unknown_message(shop, line, monkeypatch):
+    """The newer release is this code, except that it skips such a message."""
+    shop.sql(TABLE)
+    line.edits = request_messages
+    records = shop.open().drain()
+    shop.sql("""insert into t values (1); select pg_logical_emit_message(true, 'app', 'text');
+        insert into t values (2)""")
+    with pytest.raises(FatalError, match="unknown message M") as caught:
+        wait_until(lambda: records.extend(shop.read()), timeout_s=60, pause_s=0)
+    assert caught.value.remedy == "upgrade streambus-connect"
+    monkeypatch.setattr(pgoutput, "_TYPE", ord("M"))
+    assert (ids(records + shop.open().drain()), shop.states()) == ([1, 2], [])
 
 
 def copy_again(shop):

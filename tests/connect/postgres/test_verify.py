@@ -18,6 +18,7 @@ from streambus_connect._verify import passes
 from tests.connect.commands import connect, paste, rows
 from tests.connect.postgres import samples
 from tests.connect.postgres.driver import LARGE, TABLE
+from tests.support import command_line
 from tests.support.waiting import wait_until
 
 FILL = "insert into t select n, 'v' || n from generate_series(1, 20) n"
@@ -368,3 +369,46 @@ def test_verify_has_a_result_once_a_lag_or_a_migration_has_ended(copies):
         assert [each["reason"] for each in verify(copies, code=7).values()] == ["altered"] * 2
     assert [each["rows"] for each in verify(copies).values()] == [19]
     assert not list(copies.differences(["t"]))
+
+
+def test_verify_has_a_result_once_the_source_is_readable_and_idle(copies):
+    del copies.settings["lake"]
+    copies.both("create table t (id int primary key, n int, large text)")
+    copies.sql(f"insert into t select 1, 0, {LARGE}; create role auditor login")
+    copies.settle("t")
+    copies.sql("update copy.t set large = 'wrong'")
+    shop = copies.settings["shop"]
+    shop["url"] = shop["url"].replace("postgres@", "auditor@")  # only in the file that is verified
+    result = verify(copies, code=7)["copy", "t"]
+    assert "permission denied for table t" in result["problem"]
+    assert result["remedy"] == "fix that, and run the command again"
+    copies.sql("grant select on t to auditor")
+
+    copies.pipeline.admin.alter_topic("shop.public.t", config={"cleanup_policy": "compact"})
+    update = partial(copies.sql, "update t set n = n + 1")
+    with intercepted(lambda name: name == "before catch up" and update()):
+        result = verify(copies, code=7)["copy", "t"]
+    assert "may have been compacted" in result["problem"]
+    assert result["remedy"] == "run the command again while the table is idle"
+    assert verify(copies, "--repair")["copy", "t"]["repaired"] == 1
+    assert not list(copies.differences(["t"]))
+
+
+def test_verify_has_a_result_once_tmpdir_is_usable(copies, tmp_path, monkeypatch):
+    """The keys exceed SQLite's cache, and SQLite cannot create a file under so long a path."""
+    del copies.settings["lake"]
+    copies.both("""create table t (id text primary key);
+        insert into t select repeat('k', 100000) || n from generate_series(1, 100) n""")
+    (unusable := tmp_path.joinpath(*["x" * 200] * 3)).mkdir(parents=True)
+    monkeypatch.delenv("SQLITE_TMPDIR", raising=False)
+
+    def run(folder):
+        monkeypatch.setenv("TMPDIR", str(folder))  # SQLite reads it once in each process
+        words = "connect", "verify", file(copies), "--wait", "0", "-o", "json"
+        return command_line.end(command_line.start(*words, address=copies.pipeline.address))
+
+    refused = run(unusable)
+    assert (refused.returncode, refused.stdout) == (1, b"")
+    assert b"set TMPDIR" in refused.stderr
+    [result] = json.loads(run(tmp_path).stdout)
+    assert (result["result"], result["rows"]) == ("equal", 100)

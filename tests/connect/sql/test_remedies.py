@@ -3,7 +3,7 @@
 A step is SQL or changed settings. A case without a step runs the remedy itself as SQL.
 """
 
-from typing import NamedTuple
+from typing import Literal, NamedTuple
 
 import psycopg
 import pytest
@@ -12,7 +12,8 @@ from psycopg.conninfo import make_conninfo
 from streambus_client import TopicPartition
 from streambus_connect._rows.definitions import ColumnType, SourceColumn, TableDefinition
 from streambus_connect._rows.tables import TableError, TableId
-from streambus_connect.errors import OutageError
+from streambus_connect._sql import migration, ownership, sink
+from streambus_connect.errors import FatalError, OutageError
 
 TABLE = "create table t (id int primary key, v int)"
 GRANT = "grant all on schema public to clerk; grant all on t to clerk"
@@ -241,3 +242,35 @@ def test_second_topic_gets_its_own_table(followed):
     migrate(followed, (ID, V), "other.t")
     write(followed, "other.t", id=1, v=2)
     assert (stored(followed), stored(followed, "other.t")) == ([(1, 1)], [(1, 2)])
+
+
+class NewerOwned(ownership.Owned, frozen=True):
+    version: Literal[2] = 2
+
+
+NEWER = {
+    "positions": [(sink, "_VERSION", 2)],
+    "ownership": [(ownership, "Owned", NewerOwned), (migration, "Owned", NewerOwned)],
+}
+
+
+@pytest.mark.parametrize("layout", NEWER)
+def test_upgrade_continues_in_the_tables_of_a_newer_release(target, monkeypatch, layout):
+    """The newer release is this code with a higher version of one layout."""
+
+    def run(release, columns, **row):
+        with monkeypatch.context() as patch:
+            for each in release:
+                patch.setattr(*each)
+            start(target, **FOLLOWS)
+            migrate(target, columns)
+            write(target, **row)
+
+    run(NEWER[layout], (ID, V), id=1, v=1)
+    offsets = target.sql("table streambus_offsets")
+    with pytest.raises(FatalError) as caught:
+        run([], added(), id=2, v=2, w=2)
+    assert caught.value.remedy == "upgrade streambus-connect"
+    assert (target.rows(), target.sql("table streambus_offsets")) == ([(1, 1)], offsets)
+    run(NEWER[layout], added(), id=2, v=2, w=2)
+    assert target.rows() == [(1, 1, None), (2, 2, 2)]

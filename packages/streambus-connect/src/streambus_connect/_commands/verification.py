@@ -121,7 +121,8 @@ class VerifyCommand:
                 results = self._compare(session, plugins)
             except sqlite3.OperationalError as error:
                 raise FatalError(
-                    f"cannot use a temporary file: {error}", remedy="set TMPDIR"
+                    f"cannot use a temporary file: {error}",
+                    remedy="set TMPDIR to a folder with free space",
                 ) from error
         for each in results:
             for task in plugins:

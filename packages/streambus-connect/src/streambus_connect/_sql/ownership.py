@@ -84,7 +84,7 @@ class Ownership:
             return msgspec.json.decode(text, type=Owned) if text else None
         except msgspec.DecodeError as error:
             problem = f"a newer release has written {self._offsets}"
-            raise FatalError(problem, remedy="upgrade this one") from error
+            raise FatalError(problem, remedy="upgrade streambus-connect") from error
 
     def name_of(self, topic: str) -> str | None:
         """The table that follows a topic, if exactly one does."""

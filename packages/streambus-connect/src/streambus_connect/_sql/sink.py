@@ -165,7 +165,7 @@ class SqlSink(TableSink):
             rows = database.execute(_READ.format(self._offsets), [self.context.name]).fetchall()
         if any(row[-1] != _VERSION for row in rows):
             raise FatalError(
-                f"a newer release has written {self._offsets}", remedy="upgrade this one"
+                f"a newer release has written {self._offsets}", remedy="upgrade streambus-connect"
             )
         found = {TopicPartition(*row[:2]): Position(*row[2:4]) for row in rows}
         return {where: found[where] for where in partitions if where in found}

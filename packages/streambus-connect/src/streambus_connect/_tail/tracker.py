@@ -63,6 +63,18 @@ _NO_INODE = 0
 """Marks a cursor whose content is gone, even if its file still exists."""
 
 
+def _grant_command(path: Path, modes: str = "r") -> str:
+    """The command that lets this process read a file, or enter the folder that prevents it."""
+    command = f"setfacl -m u:{os.geteuid()}:{modes}"
+    try:
+        if path.stat().st_uid == os.geteuid():  # an ACL entry does not apply to the owner
+            command = f"chmod u+{modes}"
+    except OSError as error:
+        if isinstance(error, PermissionError) and path != path.parent:
+            return _grant_command(path.parent, "rx")
+    return f"{command} {shlex.quote(str(path))}"
+
+
 class Tracker:
     """The tracked files and their descriptors.
 
@@ -106,9 +118,9 @@ class Tracker:
         offset = file.cursor.offset
         try:
             yield
-        except PermissionError:
-            path = os.fsencode(file.cursor.path).decode(errors="replace")
-            remedy = f"run `setfacl -m u:{os.geteuid()}:r {shlex.quote(path)}`"
+        except PermissionError as error:  # after a rotation, only the error has the new path
+            path = os.fsencode(error.filename or file.cursor.path).decode(errors="replace")
+            remedy = f"run `{_grant_command(Path(path))}`"
             self.denied[path] = Finding(f"cannot read {path}: permission denied", remedy)
             file.suspend()
         except UnsupportedFileError as error:
