@@ -3,6 +3,7 @@ import pytest
 from streambus_connect._postgres import reader
 from tests.connect.postgres.copies import Copies
 from tests.connect.postgres.driver import Driver
+from tests.support.line import Line
 
 
 @pytest.fixture
@@ -15,6 +16,16 @@ def shop(postgres):
         "select pg_drop_replication_slot(slot_name) from pg_replication_slots",
         f"drop database {driver.url.rpartition('/')[2]} with (force)",
     )
+
+
+@pytest.fixture
+def line(shop, postgres):
+    """A proxy between the source and its server."""
+    address = f"127.0.0.1:{postgres.port}"
+    with Line() as opened:
+        shop.settings["url"] = shop.url.replace(address, opened.proxy(address))
+        yield opened
+        shop.close()
 
 
 @pytest.fixture

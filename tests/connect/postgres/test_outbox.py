@@ -1,6 +1,7 @@
 import pytest
 
 from streambus_connect._postgres import reader
+from streambus_connect._postgres.pgoutput import format_lsn
 from streambus_connect.errors import FatalError, GapError
 from tests.connect.postgres.driver import TABLE, ids
 from tests.support.waiting import wait_until
@@ -62,6 +63,26 @@ def test_outbox_whose_copy_fails_delays_only_its_own_events(shop, monkeypatch, h
     shop.sql(remedy)
     records = shop.open().take(1) + shop.open().take(3) + shop.open().drain()
     assert (numbers(records), shop.states()) == (list(range(1, 8)), [])
+
+
+@pytest.mark.parametrize("is_backlog", [False, True], ids=["stream", "backlog"])
+def test_restart_delivers_the_events_that_the_former_stream_has_hidden(shop, line, is_backlog):
+    """The proxy gives the first stream another publication, to hide a table as 16.8 can."""
+    shop.sql(TABLE, "create publication streambus_part for table t")
+    shop.drain()
+    shop.stop()
+    start = shop.position["lsn"]
+    marker = "select (pg_logical_emit_message(true, '', '') - '0/0')::int8"
+    [[restart]], [[oid]] = shop.sql(marker), shop.sql("select 'box'::regclass::oid")
+    shop.sql(emit(1), "insert into t values (1)", emit(2))
+    place = {"lsn": start, "changes": 0, "restarts": [[restart, restart]]}
+    if is_backlog:
+        [[end]] = shop.sql(marker)
+        place = {"lsn": end, "last_commit": [end, 0], "backlogs": [place | {"oid": oid}]}
+    shop.position |= place
+    first = f"LOGICAL {format_lsn(start)} ".encode()
+    line.edits = lambda data: data.replace(b"shop\"')", b"part\"')") if first in data else data
+    assert numbers(shop.open().drain()) == [1, 2]
 
 
 def test_restored_position_whose_backlog_has_left_the_slot_can_be_reset(shop):

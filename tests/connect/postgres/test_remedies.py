@@ -10,7 +10,6 @@ import pytest
 from streambus_connect._postgres import pgoutput
 from streambus_connect.errors import FatalError, OutageError
 from tests.connect.postgres.driver import TABLE, Driver, events, ids
-from tests.support.line import Line
 from tests.support.postgres import Postgres
 from tests.support.waiting import wait_until
 
@@ -148,16 +147,6 @@ def test_remedies_prepare_a_new_server():
         server.start()
         assert not shop.check()
         assert_replicates(shop)
-
-
-@pytest.fixture
-def line(shop, postgres):
-    """A proxy between the source and its server."""
-    address = f"127.0.0.1:{postgres.port}"
-    with Line() as opened:
-        shop.settings["url"] = shop.url.replace(address, opened.proxy(address))
-        yield opened
-        shop.close()
 
 
 def test_old_server_is_untouched_until_it_is_upgraded(shop, line):

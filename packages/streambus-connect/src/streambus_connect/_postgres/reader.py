@@ -72,6 +72,14 @@ FIXED_MINOR_VERSIONS = {14: 18, 15: 13, 16: 9, 17: 5}
 changes of that table from the stream. A stream that starts after the transaction has them."""
 
 
+def _move(position: Position | Backlog, lsn: int) -> None:
+    """Advance to an LSN, but not past the next restart: this stream may hide changes after it."""
+    if position.restarts:
+        lsn = min(lsn, position.restarts[0][0])
+    if lsn > position.lsn:
+        position.lsn, position.changes = lsn, 0
+
+
 class Reader:
     """Reads after a position, which always describes the records returned so far."""
 
@@ -305,8 +313,7 @@ class Reader:
                     type(message) is Keepalive and not is_inside
                 ):
                     is_inside, count = type(message) is Begin, 0
-                    if message.lsn > backlog.lsn:
-                        backlog.lsn, backlog.changes = message.lsn, 0
+                    _move(backlog, message.lsn)
                 if self._batch.is_full:
                     yield
                 if (backlog.lsn, backlog.changes) >= end:
@@ -364,8 +371,7 @@ class Reader:
                         self._previous_lsn, stamp = message.lsn, b""
                     elif stamp:  # a keepalive inside a transaction
                         continue
-                    if message.lsn > position.lsn:
-                        position.lsn, position.changes = message.lsn, 0
+                    _move(position, message.lsn)
                     if position.lsn >= self._pause_lsn or position.restarts:
                         yield
                 elif type(message) is Origin:
