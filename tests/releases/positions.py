@@ -1,9 +1,11 @@
-"""Stores the positions of a release's `postgres`, `sql`, `tail`, `schedule` and `http` connectors.
+"""Stores the positions of a release's built-in connectors.
 
 The release's broker and connectors write the sample. A position of the PostgreSQL source is valid
 only with its slot and WAL, so the sample includes the server's data directory.
 """
 
+import contextlib
+import json
 import os
 import shutil
 import subprocess
@@ -11,8 +13,10 @@ import subprocess
 import psycopg
 
 from streambus_broker.demo.cluster import local_addresses
+from streambus_client.errors import TopicNotFoundError
 from tests.connect.endpoint import Endpoint
 from tests.releases import samples
+from tests.releases.surface_probe import json_keys
 from tests.support.postgres import Postgres
 
 CONNECTORS = """
@@ -55,6 +59,48 @@ type = "http"
 url = "${HOOK_URL}"
 topics = ["lines"]
 """
+STATES = """
+[sources.people]
+type = "postgres"
+url = "${DATABASE_URL}"
+tables = ["public.people"]
+exclude_columns = ["*.card"]
+
+[sources.backlog]
+type = "postgres"
+url = "${DATABASE_URL}?user=tenant"
+outbox = "public.tenant_box"
+rename = [["outbox.event.order", "events"]]
+
+[sources.rotated]
+type = "tail"
+paths = ["/proc/self/cwd/logs/lost.log"]
+topic = "rotated"
+
+[sinks.replica]
+type = "sql"
+url = "${DATABASE_URL}"
+topics = ["people.public.people"]
+table = "replica"
+mode = "cdc"
+follow_migrations = true
+
+[sinks.lake]
+type = "delta"
+topics = ["people.public.people"]
+path = "lake"
+mode = "cdc"
+follow_migrations = true
+flush_ms = 100
+
+[sinks.parquet]
+type = "files"
+topics = ["rotated"]
+path = "parquet"
+flush_ms = 100
+columns = { at = "${AT_TYPE}" }
+"""
+"""Connectors that store more than an offset, from 0.9.0 on: see `_write_states`."""
 COUNT = 5
 """Each topic has the numbers below this one. As many more are unread."""
 INTERRUPTED = "snapshot.public.copied", "transaction.public.streamed"
@@ -71,7 +117,7 @@ def sql(url, statement):
 
 def insert(url, table, start, stop):
     columns = f"repeat('x', 5000 * (n = {COUNT})::int)"
-    if table == "box":
+    if table.endswith("box"):
         columns = "'order', 'k', json_build_object('id', n)"
     sql(url, f"insert into {table} select n, {columns} from generate_series({start}, {stop - 1}) n")
 
@@ -82,27 +128,95 @@ def append_lines(folder, start, stop):
     os.utime(log, (10**9 + stop, 10**9 + stop))  # independent of the date
 
 
-def _run_connectors(python, brokers, url):
-    def await_records(count, *topics):
-        for topic in topics:
-            samples.wait_for(lambda x=topic: len(samples.records_of(brokers, x)) >= count, topic)
-
-    command = [python, "-P", "-m", "streambus_client", "connect", "run", "connect.toml"]
-    with Endpoint() as hook:
-        env = os.environ | {"DATABASE_URL": url, "HOOK_URL": hook.url}
-        connect = subprocess.Popen([*command, "-b", brokers.address], cwd=brokers.folder, env=env)
+@contextlib.contextmanager
+def connectors(python, brokers, file, **variables):
+    """Run the connectors of a file in the brokers' folder, and then stop them cleanly."""
+    command = [python, "-P", "-m", "streambus_client", "connect", "run", file]
+    command += ["-b", brokers.address]
+    with subprocess.Popen(command, cwd=brokers.folder, env=os.environ | variables) as process:
         try:
-            await_records(1, "shop.public.orders", "transaction.public.streamed", "ticks")
-            insert(url, "streamed", 1, 2 * COUNT)
-            insert(url, "orders", 1, COUNT)
-            insert(url, "box", 0, COUNT)
-            await_records(COUNT, *TOPICS)
-            samples.wait_for(
-                lambda: len(hook.accepted()) == len(sql(url, "table lines")) == COUNT, "the sinks"
-            )
+            yield
         finally:
-            connect.terminate()
-            connect.wait()
+            process.terminate()
+
+
+def json_of_commands(brokers, **variables):
+    """The JSON keys of the commands that `surface_probe` cannot run without a database."""
+    file, found = brokers.folder / "states.toml", []
+    for command, *words in (("verify", "people"), ("sequences", "replica", "--dry-run")):
+        text = brokers.output("connect", command, file, *words, "-o", "json", **variables)
+        found += json_keys(json.loads(text), command)
+    return sorted(set(found))
+
+
+def _await_records(brokers, count, *topics):
+    for topic in topics:
+        samples.wait_for(lambda x=topic: len(samples.records_of(brokers, x)) >= count, topic)
+
+
+def _await_position(brokers, source, condition):
+    def is_stored():
+        with contextlib.suppress(TopicNotFoundError):
+            records = samples.records_of(brokers, f"_connect.checkpoints.{source}")
+            values = [each[4] for each in records if each[3] == b"checkpoint"]
+            return values and condition(json.loads(values[-1])["position"])
+
+    samples.wait_for(is_stored, f"the position of {source}")
+
+
+def _write_offsets(python, brokers, url):
+    with (
+        Endpoint() as hook,
+        connectors(python, brokers, "connect.toml", DATABASE_URL=url, HOOK_URL=hook.url),
+    ):
+        _await_records(brokers, 1, "shop.public.orders", "transaction.public.streamed", "ticks")
+        insert(url, "streamed", 1, 2 * COUNT)
+        insert(url, "orders", 1, COUNT)
+        insert(url, "box", 0, COUNT)
+        _await_records(brokers, COUNT, *TOPICS)
+        samples.wait_for(
+            lambda: len(hook.accepted()) == len(sql(url, "table lines")) == COUNT, "the sinks"
+        )
+
+
+def _write_states(python, brokers, url):
+    """Run the connectors of `STATES` before and after some changes.
+
+    They leave a withheld column, a repeated snapshot's marker, the definitions and coverage of two
+    copies, an outbox's backlog, a possible gap in a file, and a continued Parquet column.
+    """
+    folder, variables = brokers.folder, {"DATABASE_URL": url, "AT_TYPE": "text"}
+    file, log = folder / "states.toml", folder / "logs" / "lost.log"
+
+    def await_files(count):
+        samples.wait_for(lambda: len([*folder.glob("parquet/*/*.parquet")]) == count, "the files")
+
+    file.write_text(STATES)
+    log.write_text('{"at": "noon"}\n')
+    sql(url, "create table people (id serial primary key, name text, age int, card text)")
+    sql(url, "insert into people values (1, 'Ada', 36, 'hush')")
+    sql(url, "create user tenant replication; grant create on database postgres to tenant")
+    sql(url, "create table tenant_box (like box including all)")
+    sql(url, "alter table tenant_box owner to tenant")
+    with connectors(python, brokers, file, **variables):
+        _await_records(brokers, 1, "people.public.people")
+        _await_position(brokers, "backlog", lambda position: position["tables"])
+        await_files(1)
+        brokers.output("connect", "verify", file, "people", **variables)
+
+    for source, table in (("people", "public.people"), ("backlog", "public.tenant_box")):
+        brokers.output("connect", "reset", file, source, "--snapshot", table, "--yes", **variables)
+    sql(url, "alter table people rename card to pan; revoke select on tenant_box from tenant")
+    insert(url, "tenant_box", 0, COUNT)
+    sql(url, "delete from tenant_box")  # so that only the backlog leads to the events
+    log.unlink()
+    log.write_text('{"at": 1}\n')
+    variables["AT_TYPE"] = "timestamp(s)"
+    with connectors(python, brokers, file, **variables):
+        _await_records(brokers, 2, "people.public.people")
+        _await_position(brokers, "backlog", lambda position: position["backlogs"])
+        await_files(2)
+        (folder / "commands.json").write_text(json.dumps(json_of_commands(brokers, **variables)))
 
 
 def write(python, folder):
@@ -121,10 +235,11 @@ def write(python, folder):
             insert(url, table, 0, count)
         columns = "id int primary key, aggregatetype text, aggregateid text, payload text"
         sql(url, f"create table box ({columns}); create table lines (id int)")
-        for topic in (*TOPICS, "ticks"):
+        for topic in (*TOPICS, "ticks", "people.public.people", "events", "rotated"):
             limit = {"max_message_bytes": 4000} if topic in INTERRUPTED else {}
             admin.create_topic(topic, config=samples.FOR_EVER | limit)
-        _run_connectors(python, brokers, url)
+        _write_states(python, brokers, url)
+        _write_offsets(python, brokers, url)
         for table in ("orders", "box"):
             insert(url, table, COUNT, 2 * COUNT)
         append_lines(folder, COUNT, 2 * COUNT)

@@ -12,6 +12,7 @@ import hashlib
 import json
 import os
 import random
+import shutil
 import signal
 import subprocess
 import sys
@@ -194,6 +195,12 @@ class Brokers(contextlib.AbstractContextManager):
         command = [self.python, "-P", "-m", "streambus_client", *map(str, words)]
         env = {**os.environ, "STREAMBUS_BROKERS": self.address, **variables}
         return subprocess.run(command, env=env, capture_output=True, text=True, check=False)
+
+    def output(self, *words, code=0, **variables):
+        """Run a command that must exit with ``code``."""
+        done = self.command(*words, **variables)
+        assert done.returncode == code, done.stdout + done.stderr
+        return done.stdout
 
     def end(self, ending, *node_ids):
         processes = [self.processes.pop(each) for each in node_ids or list(self.processes)]
@@ -418,6 +425,15 @@ def wait_until_remote(admin):
     wait_for(is_remote, "the records are only in the store")
 
 
+def move_to_other_process(admin, topic):
+    def replicas():
+        return tuple(admin.describe_topic(topic).partitions[0].replicas)
+
+    target = tuple({each.node_id for each in admin.cluster().brokers} - set(replicas()))
+    admin.reassign({client.TopicPartition(topic, 0): target})
+    wait_for(lambda: replicas() == target, "the replica has moved")
+
+
 def write_recalled(brokers, admin):
     """A replica that began after the remote records gives them negative byte positions."""
     admin.create_topic("recalled", partitions=1, config=FOR_EVER | {"local_retention_bytes": 0})
@@ -425,14 +441,7 @@ def write_recalled(brokers, admin):
         for number in range(5):
             producer.send("recalled", b"%d" % number)
     wait_for(lambda: admin.describe_tiering().partitions[0].local_bytes == 0, "all is remote")
-
-    def replicas():
-        return tuple(admin.describe_topic("recalled").partitions[0].replicas)
-
-    others = {each.replicas[0] for each in admin.describe_topic("orders").partitions}
-    target = tuple(others - set(replicas()))
-    admin.reassign({client.TopicPartition("recalled", 0): target})
-    wait_for(lambda: replicas() == target, "the replica has moved")
+    move_to_other_process(admin, "recalled")
     admin.recall_remote_records("recalled")
     wait_for(lambda: not admin.describe_tiering().partitions, "the records are local")
 
@@ -459,6 +468,84 @@ def write_tiered(folder, address, ending):
         if HAS_RECALL:
             wait_for(lambda: admin.describe_tiering().description_lag_ms == 0, "it is described")
         brokers.end(ending)
+    return found
+
+
+@contextlib.contextmanager
+def hidden(path):
+    """Move a file or a folder of the current sample away for a while."""
+    moved = path.rename(f"hidden-{path.name}")
+    yield
+    moved.rename(path)
+
+
+def write_rebuilt(admin, lost_store):
+    """A cluster that has stopped one store, was rebuilt from another, and has moved that one."""
+    Path("stopped").mkdir()
+    admin.start_tiering(os.path.abspath("stopped"))
+    admin.stop_tiering()
+    admin.rebuild_from_tier(os.path.abspath(shutil.copytree(lost_store, "former")))
+    subprocess.run(["cp", "-r", "former", "store"], check=False)  # the move completes the copy
+    admin.start_tiering(STORE)
+    for each in ("stopped", "former"):
+        shutil.rmtree(each)
+
+
+def write_uploaded(brokers, admin, topic, **config):
+    """Write five records into a new tiered topic, and return the files of its segments."""
+    admin.create_topic(topic, partitions=1, config=FOR_EVER | config)
+    with brokers.producer() as producer:
+        producer.submit_many(topic, [b"%d" % each * 20_000 for each in range(5)])  # full segments
+
+    def status():
+        return next(each for each in admin.describe_tiering().partitions if each.topic == topic)
+
+    wait_for(lambda: status().remote_bytes > 0 == status().backlog_bytes, "all is uploaded")
+    if config.get("local_retention_bytes") == 0:
+        wait_for(lambda: status().local_bytes == 0, "all is remote")
+    return sorted(Path("store/logs").glob(f"*{status().partition_id}/segment-*"))
+
+
+def write_without_store(brokers, admin):
+    """A spool file, a queue that has passed unread offsets, and a backup with a tail."""
+    move_to_other_process(admin, "spooled")
+    wait_for(lambda: any(Path("1").rglob("tier-spool/*[0-9]")), "the former replica is spooled")
+    with brokers.producer() as producer:
+        producer.send("backlog", b"local")
+    admin.create_queue("mail", "backlog", start="earliest")
+    with client.QueueConsumer(brokers.address, "backlog", group="mail") as queue:
+        queue.done(job := next(queue))
+        assert job.value == b"local"
+        queue.commit()
+    Path("backup").mkdir()
+    admin.start_backup(os.path.abspath("backup"))
+    time.sleep(10)  # the first restore points can precede the tail
+    began_ms = time.time() * 1000
+    wait_for(lambda: (admin.backup_status().partial_ms or 0) > began_ms, "the tail is saved")
+    admin.stop_backup()
+    with hidden(max(each for each in Path("backup/data").rglob("*") if each.is_file())):
+        brokers.output("backup", "verify", os.path.abspath("backup"), code=8)
+
+
+def write_outage(folder, address, lost_store):
+    """A rebuilt cluster that is killed while its store is unavailable, and has damage markers.
+
+    The store is back in the sample, but only the spool has the records of the topic ``spooled``.
+    The lost cluster had recalled a topic, whose former segments are therefore held as unexplained.
+    """
+    with tiered_brokers(folder, address, "--processes", "2") as brokers, brokers.admin() as admin:
+        write_rebuilt(admin, lost_store)
+        admin.alter_cluster({"default_local_retention_bytes": 10**9})
+        spooled = write_uploaded(brokers, admin, "spooled")
+        segment, *_ = write_uploaded(brokers, admin, "backlog", local_retention_bytes=0)
+        found = {each: digest(records_of(brokers, each)) for each in ("orders", "spooled")}
+        with hidden(segment):
+            brokers.output("tier", "verify", code=8)
+            with hidden(Path("store")):
+                write_without_store(brokers, admin)
+                brokers.end("kill")
+        for each in spooled:
+            each.unlink()
     return found
 
 
@@ -564,6 +651,9 @@ def write_all(root):
         if HAS_LEVEL_7:
             name, (address,) = f"tiered-{ending}", local_addresses(1, consecutive=2)
             expected[name] = write_tiered(folder_of(name), address, ending)
+    if HAS_RECALL:
+        store = root / "tiered-stop" / "store"
+        expected["outage"] = write_outage(folder_of("outage"), address, store)
     if HAS_LEVEL_7:
         expected["connectors"] = write_connectors(folder_of("connectors"), *local_addresses(1))
     (root / "expected.json").write_text(json.dumps(expected, indent=1) + "\n")

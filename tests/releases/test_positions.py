@@ -3,12 +3,14 @@
 import json
 import os
 import shutil
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
 from datetime import UTC, datetime
 from pathlib import Path
 
+import pyarrow.parquet as pq
 import pytest
 import time_machine
+from deltalake import DeltaTable
 
 from streambus_broker.demo.cluster import local_addresses
 from streambus_connect import Limits
@@ -16,7 +18,9 @@ from streambus_connect._config.connector import load_connector
 from streambus_connect._config.file import read_sections
 from streambus_connect._runtime.checkpoints import stored_position
 from streambus_connect._runtime.cluster import Cluster, retained_offsets
+from streambus_connect._runtime.markers import MarkerReader
 from streambus_connect._runtime.task import Task
+from streambus_connect._tail.position import decode_position
 from tests.connect.endpoint import Endpoint
 from tests.connect.pipeline import Running
 from tests.releases import archive, positions, samples
@@ -48,6 +52,7 @@ class Site(ExitStack):
 
     def open(self, folder):
         self.folder, self.hook = folder, self.enter_context(Endpoint())
+        self.has_states = (folder / "states.toml").exists()  # from 0.9.0 on
         self.url = self.enter_context(restored_server(folder / "postgres")).url()
         brokers = samples.Brokers(folder, local_addresses(1), *samples.flags())
         self.brokers = self.enter_context(brokers).start()
@@ -56,15 +61,21 @@ class Site(ExitStack):
             self.admin.alter_topic(topic, config={"max_message_bytes": 2**20})
 
     def task(self, name):
-        [section] = [x for x in read_sections(self.folder / "connect.toml") if x.name == name]
+        sections = (x for file in self.folder.glob("*.toml") for x in read_sections(file))
+        [section] = [each for each in sections if each.name == name]
         return Task(load_connector(section), Cluster(self.brokers.address), self.admin)
 
-    def resume(self, name, count):
+    @contextmanager
+    def running(self, name):
         running = Running(self.task(name))
         try:
-            running.wait_for_records(count)
+            yield running
         finally:
             running.stop()
+
+    def resume(self, name, count):
+        with self.running(name) as running:
+            running.wait_for_records(count)
         assert (running.status.records, running.status.tables) == (count, ())
 
     def values(self, topic):
@@ -88,8 +99,44 @@ def opened(request, tmp_path_factory):
 def site(opened, monkeypatch):
     monkeypatch.setenv("DATABASE_URL", opened.url)
     monkeypatch.setenv("HOOK_URL", opened.hook.url)
+    monkeypatch.setenv("AT_TYPE", "timestamp(s)")
     monkeypatch.chdir(opened.folder)
     return opened
+
+
+def check_copies(site):
+    """The source still withholds a renamed column, and both sinks know their tables' columns."""
+    markers = MarkerReader(site.task("replica"))
+    markers.refresh()
+    [marker] = markers.by_topic["people.public.people"]
+    assert (marker.phase, marker.is_repeat) == ("complete", True)
+    positions.sql(site.url, "alter table people drop age")
+    positions.sql(site.url, "insert into people values (2, 'Bob', 'hush')")
+    with site.running("people"), site.running("replica") as replica, site.running("lake") as lake:
+        rows = [(1, "Ada"), (2, "Bob")]
+        replica.wait(lambda: positions.sql(site.url, "table replica order by id") == rows)
+        lake.wait(lambda: [x.name for x in DeltaTable("lake").schema().fields] == ["id", "name"])
+        keys = positions.json_of_commands(site.brokers)  # which verifies both copies
+    assert replica.status.tables == lake.status.tables == ()
+    assert set(keys) >= set(json.loads(Path("commands.json").read_text()))
+
+
+def check_backlog(site):
+    positions.sql(site.url, "grant select on tenant_box to tenant")
+    site.resume("backlog", COUNT)
+    assert site.numbers("events") == ALL[:COUNT]
+
+
+def check_gap_and_continued_column(site):
+    cursors = decode_position(stored_position(site.task("rotated"))).files
+    assert sorted(each.is_suspect for each in cursors) == [False, True]
+    with site.brokers.producer() as producer:
+        producer.send("rotated", b'{"at": 2}')
+    site.resume("parquet", 1)
+    rows = [
+        x for file in Path().glob("parquet/*/*.parquet") for x in pq.read_table(file).to_pylist()
+    ]
+    assert sorted(str(x["at"] or x["at_2"].second) for x in rows) == ["1", "2", "noon"]
 
 
 def test_postgres_continues_a_table_and_an_outbox(site):
@@ -98,6 +145,9 @@ def test_postgres_continues_a_table_and_an_outbox(site):
     site.resume("shop", 4 * COUNT)
     assert site.numbers("shop.public.orders") == site.numbers("outbox.event.order") == ALL
     assert stored_position(site.task("shop"))["pending"] == []
+    if site.has_states:
+        check_copies(site)
+        check_backlog(site)
 
 
 def test_postgres_continues_inside_a_snapshot(site):
@@ -124,6 +174,8 @@ def test_tail_and_its_sql_and_http_sinks_continue(site):
     assert site.numbers("lines") == ALL
     assert positions.sql(site.url, "table lines order by id") == list(zip(ALL))
     assert [json.loads(each)["id"] for each in site.hook.accepted()] == ALL[COUNT:]
+    if site.has_states:
+        check_gap_and_continued_column(site)
 
 
 def test_schedule_continues_after_its_last_tick(site):

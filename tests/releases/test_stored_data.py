@@ -1,12 +1,13 @@
 """Data that a release stored opens whole, after a clean stop and after SIGKILL."""
 
 import json
+import shutil
 
 import pytest
 
 from streambus_broker.controller.commands import LEVEL_MAX
 from streambus_broker.demo.cluster import local_addresses
-from streambus_client import TopicPartition
+from streambus_client import QueueConsumer, TopicPartition
 from streambus_connect._config.connector import load_connector
 from streambus_connect._config.file import read_sections
 from streambus_storage import LSMTree
@@ -72,9 +73,8 @@ def test_brokers_serve_their_data_before_and_after_the_upgrade_is_final(
             assert [each.offset for each in sent] == ends
 
 
-@each_sample("tiered")
-def test_processes_read_and_extend_their_remote_logs(release, sample, expected, tmp_path):
-    folder, (address,) = unpack(release, sample, tmp_path), local_addresses(1, consecutive=2)
+def check_remote_logs(folder, expected):
+    (address,) = local_addresses(1, consecutive=2)
     with samples.tiered_brokers(folder, address) as brokers, brokers.admin() as admin:
         assert len({each.replicas for each in admin.describe_topic("orders").partitions}) == 2
         assert read(brokers, expected) == expected
@@ -90,6 +90,48 @@ def test_processes_read_and_extend_their_remote_logs(release, sample, expected, 
         samples.wait_until_remote(admin)
         *after, last = samples.records_of(brokers, "orders")
         assert (after, last[4]) == (before, b"later")
+
+
+def check_outage(folder, expected):
+    """See `samples.write_outage`."""
+
+    def pending():
+        return [any(folder.glob(x)) for x in ("store/damage/*", "1/**/tier-spool/*")]
+
+    assert all(pending())
+    (address,) = local_addresses(1, consecutive=2)
+    with samples.tiered_brokers(folder, address) as brokers, brokers.admin() as admin:
+        [held] = (each for each in folder.glob("store/held/*") if each.read_bytes())
+        assert len(brokers.output("tier", "export", held.name).splitlines()) == 5
+        admin.start_tiering(samples.STORE, take_over=True)
+        samples.wait_for(lambda: not any(pending()), "the store is repaired")
+        assert {x: samples.digest(samples.records_of(brokers, x)) for x in expected} == expected
+        with QueueConsumer(address, "backlog", group="mail") as queue:
+            assert sorted(next(queue).offset for _ in range(5)) == list(range(5))
+        assert admin.describe_queue("mail").unfinished == 5
+        options = "--topic=backlog", "--as=copy", "--inexact", "--yes"
+        brokers.output("restore", folder / "backup", *options)
+        assert [(x[1], x[4]) for x in samples.records_of(brokers, "copy")] == [(5, b"local")]
+
+
+def check_rebuild(folder, expected):
+    """A new cluster reads the description that the release has left in its store."""
+    (new := folder / "new").mkdir()
+    store = shutil.copytree(folder / "store", new / "store")
+    with samples.Brokers(new, local_addresses(1), "--tier-key", folder / "key") as brokers:
+        with brokers.start().admin() as admin:
+            admin.rebuild_from_tier(str(store))
+        found = read(brokers, expected)
+    assert found["schemas"] == expected["schemas"]
+    assert found["topics"]["orders"]["records"] == expected["topics"]["orders"]["records"]
+
+
+@each_sample("tiered", "outage")
+def test_processes_read_and_extend_their_remote_logs(release, sample, expected, tmp_path):
+    folder = unpack(release, sample, tmp_path)
+    if sample == "tiered-kill" and release != "0.8.0":  # which wrote no description
+        check_rebuild(folder, expected)
+    (check_outage if sample == "outage" else check_remote_logs)(folder, expected)
 
 
 @each_sample("connectors")

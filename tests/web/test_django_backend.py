@@ -178,6 +178,17 @@ def test_old_connections_are_closed_between_jobs_and_outside_the_wrappers(projec
         assert project.run("use_async_connection.enqueue()") == 1
 
 
+def test_a_task_that_0_9_0_has_stored_runs(project):
+    value = (
+        b'{"version":1,"id":"stored","task":"tasks:echo","args":[1],"kwargs":{"a":2},'
+        b'"fits_signature":true,"backend":"default","queue_name":"default",'
+        b'"enqueued_at":"2027-01-01T00:00:00+00:00","run_after":null,"trace":{}}'
+    )
+    with Producer(project.broker.address) as producer:
+        producer.send("django.default", value)
+    assert project.signals("stored")[-1] == ("SUCCESSFUL", 1, [[1], {"a": 2}])
+
+
 def test_records_that_are_not_tasks_become_dead_letters(project):
     fields = json.loads(project.broker.records("django.default")[0].value)
     changes = {"args": "abc"}, {"task": 1}, {"run_after": "soon"}, {"version": None}

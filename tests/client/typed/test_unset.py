@@ -120,6 +120,16 @@ def round_trip(sent):
     return value
 
 
+def test_a_header_that_0_9_0_has_stored_is_understood():
+    value = Patch.model_validate(PATCHES[2].model_dump(by_alias=True))
+    header = (
+        rb'8cdc1683{"email":0,"home":{"city":0},"visits":[[2,{"city":0,"zipCode":0}],[1,{}],'
+        rb'[1,{"zipCode":0}]],"named":{"\"\u00e9":{"zipCode":0}}}'
+    )
+    restore_unset(value, b"x", [("streambus.unset", header)])
+    assert given([value]) == given([PATCHES[2]])
+
+
 def test_a_default_model_keeps_fields_unset():
     value = round_trip(create_model("User", home=(Place, Place(city="Oslo")))())
     assert (value.model_fields_set, value.home.model_fields_set) == (set(), {"city"})
