@@ -164,6 +164,20 @@ def test_a_quiet_flow_overtakes_a_crowd_that_waits_for_each_response(loop):
         assert loop.latency_s(quiet) < 0.01  # a whole round takes 0.5 s
 
 
+@pytest.mark.parametrize("cost_s", [0.0006, 0.002, 0.006])
+def test_a_crowd_of_cheaper_flows_does_not_starve_a_light_flow(loop, cost_s):
+    def send(flow):
+        loop.request(flow, 0.0003, partial(loop.call_soon, partial(send, flow)))
+
+    for _ in range(100):
+        send(Flow())
+    consumer = Flow()
+    for _ in range(20):
+        loop.run(0.2)
+        assert consumer.is_light
+        assert loop.latency_s(consumer, cost_s) < 0.1  # serving the crowd once takes 0.03 s
+
+
 def test_heavy_flows_get_equal_time_whatever_their_requests_cost(loop):
     flows = [loop.flood(cost_s) for cost_s in (0.0001, 0.0015, 0.004, 0.015)]
     loop.run(8)

@@ -11,6 +11,7 @@ Rules:
   first. Timers, tasks and socket reads run between two such rounds.
 - Among light flows, those with short turns go first. This covers the start of a burst, and a
   crowd of connections that each use little time.
+- A light flow joins the heavy queue if it would wait less there, as the consumer of a crowd would.
 - A flow runs at once if its class has time left and no queue. So nothing waits below saturation.
 - Without contention, a flow whose steps are short takes a single step without a turn, because
   beginning one would add to its latency. Such steps count toward the light flows' time.
@@ -38,6 +39,7 @@ _ResultT = TypeVar("_ResultT")
 
 TURN_S = 0.002
 SHORT_STEP_S = TURN_S / 4
+_UNCONTENDED_S = TURN_S / 2
 LIGHT_ROUND_S = 0.005
 """The time of all light flows in a loop iteration; more after a long step of a heavy flow."""
 HEAVY_ROUND_S = 0.008
@@ -50,6 +52,8 @@ _DEBT_S_MAX = 0.020
 _IDLE_SHARE = 0.08
 """The credit for a second of idleness. A flow that uses a smaller share of the time stays light."""
 _OVERTAKING_ROUNDS = 6
+_HEAVY_WAIT_S = 0.020
+"""A high estimate of the wait for each flow in the heavy queue."""
 _TASK_S_MIN = 0.0005
 """The least time that a round reserves for a task that it wakes."""
 
@@ -233,7 +237,10 @@ class FairScheduler:
         """Count a step that ran without a turn. After a long one, the flow needs turns again."""
         flow.used_s += took_s
         flow.turn_s = took_s = took_s if took_s < TURN_S else TURN_S  # the rest may be a pause
-        self._spend(self._light, took_s)
+        light = self._light
+        light.spent_s += took_s  # as `_spend`, without the cost of a call
+        if light.spent_s > _UNCONTENDED_S:
+            self._schedule()
 
     def charged(self, flow: Flow, work: Awaitable[_ResultT]) -> Awaitable[_ResultT]:
         """Wrap a task's work, so that a flow pays for the time that it runs."""
@@ -265,18 +272,21 @@ class FairScheduler:
     def _spend(self, chosen: _Class, took_s: float) -> None:
         # Only `_run_round` marks a new iteration, and it is too costly to follow every request.
         chosen.spent_s += took_s
-        if chosen.spent_s > TURN_S / 2:
+        if chosen.spent_s > _UNCONTENDED_S:
             self._schedule()
 
     def _enqueue(self, flow: Flow) -> None:
-        now_s = self.steady_s()
-        if flow.is_light:
+        now_s, light, heavy = self.steady_s(), self._light.queue, self._heavy.queue
+        length = _OVERTAKING_ROUNDS * len(light)
+        # The end of the heap is a sample of the ordinary flows; a new flow has no cost yet.
+        usual_s = light[-1][2].turn_s if light else 0.0
+        overtaken_s = length * (flow.turn_s - usual_s) if usual_s else 0.0
+        if flow.is_light and overtaken_s <= (len(heavy) + 1) * _HEAVY_WAIT_S:
             # It is due after a few rounds of its equals, so cheaper flows cannot starve it.
-            length = _OVERTAKING_ROUNDS * len(self._light.queue)
             due_s = now_s + length * min(flow.turn_s, _DEBT_S_MAX)
-            heappush(self._light.queue, (due_s, next(self._arrivals), flow))
+            heappush(light, (due_s, next(self._arrivals), flow))
         else:
-            heappush(self._heavy.queue, (0.0, next(self._arrivals), flow))
+            heappush(heavy, (0.0, next(self._arrivals), flow))
         self.saturation.update(now_s, is_waiting=True)
         self._schedule()
 
