@@ -7,6 +7,7 @@ import pytest
 
 from streambus_broker.http.local_connection import LocalConnection
 from streambus_broker.network.connection import Connection
+from streambus_broker.network.scheduler import Flow
 from streambus_broker.partitions.append import append
 from streambus_broker.partitions.node import wait_for_commit
 from streambus_broker.testing import SimulatedCluster
@@ -158,6 +159,26 @@ def test_a_failed_write_appends_nothing_and_can_be_retried():
             client.send([ProducePartition("t", 0, batch_of(number, 0))])
         offsets = [(await client.results())[1].base_offset for client in clients]
         assert sorted(offsets) == list(range(0, 2 * PRODUCERS, 2))
+
+    cluster.run(program)
+
+
+def test_a_crowd_is_appended_together_even_if_no_sync_is_due():
+    cluster = SimulatedCluster(1, brokers=1)
+
+    async def program():
+        node, clients = await start(cluster)
+        for _ in clients:
+            node.server.scheduler.defer(Flow(credit_s=0), lambda: None)
+        assert node.durability.next_sync is None
+        for number, client in enumerate(clients):
+            client.send([ProducePartition("t", 0, batch_of(number, 0))])
+        assert node.logs["t", 0].next_offset == 0
+        await asyncio.sleep(0)
+        assert node.logs["t", 0].next_offset == 2 * PRODUCERS
+        for number, client in enumerate(clients):
+            [result] = await client.results()
+            assert (result.error, result.base_offset) == (0, 2 * number)
 
     cluster.run(program)
 

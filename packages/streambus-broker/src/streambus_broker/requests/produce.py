@@ -186,6 +186,8 @@ class ProduceApi:
         if request.acks == ACKS_ALL and self._joins_group(call):
             pending.deferred = DeferredResponse(call)
             call.connection.hold_requests()
+            if not self._grouped and self._node.durability.next_sync is None:
+                self._node.loop.call_soon(self._append_groups)  # otherwise `before_sync` does it
             self._grouped.append(pending)
             return None
         if pending.is_grouped:
@@ -493,12 +495,13 @@ class ProduceApi:
     # --- appending together --------------------------------------------------------------------
 
     def _joins_group(self, call: Call) -> bool:
-        """Whether to append a request with those of other producers, just before their sync."""
-        if self._node.durability.next_sync is None:
-            return False
-        if len(self._producers) < _UNGROUPED_PRODUCERS:
-            self._producers.add(call.connection)
-            return False
+        """Whether to append a request with those of other producers, after this loop iteration."""
+        if self._node.server.scheduler.waiting_count < _UNGROUPED_PRODUCERS:
+            if self._node.durability.next_sync is None:
+                return False
+            if len(self._producers) < _UNGROUPED_PRODUCERS:
+                self._producers.add(call.connection)
+                return False
         size_bytes = call.size_bytes
         if size_bytes > _GROUPED_REQUEST_BYTES_MAX or size_bytes > self._group_room_bytes:
             return False
