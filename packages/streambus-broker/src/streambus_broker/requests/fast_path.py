@@ -169,7 +169,9 @@ class FetchFastPath:
         self.rack = request.rack
 
 
-def cache_fetch(call: Call, request: FetchRequest, log: PartitionLog) -> None:
+def cache_fetch(
+    call: Call, request: FetchRequest, log: PartitionLog, previous: FetchFastPath | None
+) -> None:
     """Cache a single-partition fetch, if its offset can be located unambiguously."""
     if not call.body or not call.connection.server.uses_fast_paths or call.meter is not None:
         return
@@ -179,14 +181,20 @@ def cache_fetch(call: Call, request: FetchRequest, log: PartitionLog) -> None:
     if not mark:
         return
     head += _UINT_64
+    verified = previous and (previous.head, previous.tail, previous.version)
+    if verified == (head, tail, call.version) or _surrounds_offset(head, tail, call, request):
+        call.connection.fetch_fast_path = FetchFastPath(head, tail, call, log, request)
+
+
+def _surrounds_offset(head: bytes, tail: bytes, call: Call, request: FetchRequest) -> bool:
+    [wanted] = request.partitions
     other = wanted._replace(offset=wanted.offset ^ 1)
     changed = head + other.offset.to_bytes(8, "big", signed=True) + tail
     try:
         found = decode_message(FetchRequest, changed, call.version)
     except ProtocolError:
-        return
-    if found == request._replace(partitions=(other,)):
-        call.connection.fetch_fast_path = FetchFastPath(head, tail, call, log, request)
+        return False
+    return found == request._replace(partitions=(other,))
 
 
 def heartbeat_fast_path(coordinators: CoordinatorService, serve: Serve) -> Serve:

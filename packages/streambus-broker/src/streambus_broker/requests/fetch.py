@@ -33,6 +33,7 @@ from streambus_broker.log.transactions import filter_committed
 from streambus_broker.network.calls import DeferredResponse, encode_generic
 from streambus_broker.network.connection import response_frame
 from streambus_broker.network.duplicate_entries import check_duplicate_partitions
+from streambus_broker.network.memory import SMALL_BYTES
 from streambus_broker.partitions.consumer_sessions import NO_REPLICA
 from streambus_broker.partitions.replica_selector import InSyncReplica, closest_replica
 from streambus_broker.requests.backlog_pacing import BacklogPacer
@@ -65,6 +66,8 @@ if TYPE_CHECKING:
     from streambus_broker.partitions.leader import LeaderReplication
     from streambus_broker.partitions.node import Node
     from streambus_broker.requests.fast_path import FetchFastPath
+
+    _Waiting = tuple[DeferredResponse, FetchRequest, FetchFastPath | None]
 
 _FRAME_OVERHEAD_BYTES = 256 * 1024  # reserved in a frame for everything but records
 _WAITS_PER_CONNECTION_MAX = 2_000
@@ -112,14 +115,14 @@ class FetchApi:
         if isinstance(request, SessionFetch):
             return PendingFetch(self._node, self, request.session, call, request).start()
         check_duplicate_partitions(request.partitions, self._node.logs)
-        call.connection.fetch_fast_path = None
+        previous, call.connection.fetch_fast_path = call.connection.fetch_fast_path, None
         if request.session_epoch >= 0:
             return fetch_in_session(self._node, self, call, request)
         if len(request.partitions) == 1 and request.rack in (None, self._node.config.rack):
             [wanted] = request.partitions
             log = self._node.logs.get((wanted.topic, wanted.partition))
             if log is not None:
-                cache_fetch(call, request, log)
+                cache_fetch(call, request, log, previous)
         room_bytes = call.room_bytes()
         results, size_bytes, respond_now = self._read(request, room_bytes)
         respond_now |= not room_bytes and call.withholds_records
@@ -159,32 +162,48 @@ class FetchApi:
 
     def complete_fetches(self, due: list[DelayedFetch]) -> None:
         """Complete delayed fetches that are ready or have timed out."""
-        by_flow: dict[Flow, list[tuple[DeferredResponse, FetchRequest]]] = {}
+        server = self._node.server
+        if len(due) == 1 and not server.scheduler.is_contended:
+            [wait] = due
+            if wait.on_room is None and not callable(wait.payload):
+                self._respond_late([wait.payload])  # no other work competes, so it needs no turn
+                server.flush_dirty()
+                wait.timer.cancel()
+                return
+        by_flow: dict[Flow, list[_Waiting]] = {}
         for wait in due:
             if wait.timer is not None:
                 wait.timer.cancel()
             if callable(wait.payload):  # fetch sessions and cluster links do their own reads
                 wait.payload()
                 continue
-            deferred, request = wait.payload
+            connection = wait.payload[0].call.connection
             if wait.on_room is not None:
-                deferred.call.connection.account.waiters.pop(wait.on_room, None)
+                connection.account.waiters.pop(wait.on_room, None)
                 wait.on_room = None
-            by_flow.setdefault(deferred.call.connection.flow, []).append((deferred, request))
-        scheduler = self._node.server.scheduler
+            by_flow.setdefault(connection.flow, []).append(wait.payload)
         for flow, fetches in by_flow.items():
-            if len(due) == 1 and not scheduler.is_contended:
-                self._respond_late(fetches)  # no other work competes
-            else:
-                scheduler.run(flow, partial(self._respond_late, fetches))
+            server.scheduler.run(flow, partial(self._respond_late, fetches))
 
-    def _respond_late(self, fetches: list[tuple[DeferredResponse, FetchRequest]]) -> None:
+    def _respond_late(self, fetches: list[_Waiting]) -> None:
         """Serve one connection's due fetches, which share its limit of queued bytes."""
-        for deferred, request in fetches:
+        server = self._node.server
+        for deferred, request, fast_path in fetches:
             if deferred.is_gone:
                 deferred.drop()
                 continue
-            results, size_bytes, _ = self._read(request, deferred.call.room_bytes())
+            call = deferred.call
+            if (
+                fast_path is not None
+                and not (server.memory.is_tight or call.connection.is_backed_up)
+                and (frame := self._serve_fast_path(fast_path, call.correlation_id, call.body))
+            ):
+                if len(frame) > SMALL_BYTES:
+                    call.connection.charge_built(len(frame))
+                call.connection.respond_deferred(frame)
+                server.flush_soon()
+                continue
+            results, size_bytes, _ = self._read(request, call.room_bytes())
             self.record_bytes += size_bytes
             deferred.respond(results)
 
@@ -245,7 +264,8 @@ class FetchApi:
 
         if has_records and any(map(is_satisfied, positions)):
             return False
-        wait = DelayedFetch((DeferredResponse(call), request), is_satisfied, tuple(positions))
+        waiting: _Waiting = DeferredResponse(call), request, call.connection.fetch_fast_path
+        wait = DelayedFetch(waiting, is_satisfied, tuple(positions))
         node.waits.add(wait)
         self.delayed_count += 1
         delay_ms = min(request.wait_max_ms, node.config.fetch_wait_ms_max)
