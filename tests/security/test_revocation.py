@@ -12,6 +12,7 @@ import pytest
 import streambus_protocol as p
 from streambus_broker.controller.state import ClusterState
 from streambus_client import TopicPartition
+from streambus_client._consumer.fast_fetch import FetchTemplate
 from streambus_protocol.kafka import KafkaErrorCode, encode_record_batch
 from streambus_protocol.kafka.messages import fetch, share_fetch
 from tests.broker.collector import running_collector
@@ -69,11 +70,34 @@ def produce_fast_path(site, topic):
 
 
 def fetch_fast_path(site, topic):
-    return repeated(site, fetch_request(topic, 0, 0))
+    frame = FetchTemplate(fetch_request(topic, 0, 0), 0).frame(7, 0)  # with an eight-byte offset
+    with site.native() as client:
+        for _ in range(3):
+            client.socket.sendall(frame)
+            assert b"public" in payload(client.receive())
+        yield
+        client.socket.sendall(frame)
+        assert client.receive().error == p.ErrorCode.NOT_ALLOWED
 
 
 def waiting_fetch(site, topic):
     return waiting(site, fetch_request(topic, 1, WAIT_MS))
+
+
+def fetch_waiting_for_its_turn(site, topic):
+    node = site.node
+    with site.native() as client:
+        client.socket.sendall(FetchTemplate(fetch_request(topic, 1, WAIT_MS), 0).frame(7, 1))
+        assert client.call(p.HealthRequest()).live
+        [wait] = node.waits.by_partition[node.logs[topic, 0].partition_id]
+        flow = wait.payload[0].call.connection.flow
+        node.loop.call_soon_threadsafe(setattr, flow, "credit_s", -1e9)
+        node.loop.call_soon_threadsafe(node.server.scheduler.defer, flow, bool)
+        try:
+            yield
+        finally:
+            node.loop.call_soon_threadsafe(setattr, flow, "credit_s", 0)
+        assert b"secret" not in payload(client.receive())
 
 
 def waiting_queue_fetch(site, topic):
@@ -151,7 +175,7 @@ def kafka_share_session(site, topic):
 CACHES = (
     authorizer, produce_fast_path, fetch_fast_path, heartbeat_fast_path, fetch_session,
     waiting_fetch, waiting_queue_fetch, waiting_link_fetch, kafka_repeated_requests,
-    kafka_fetch_session, kafka_share_session,
+    kafka_fetch_session, kafka_share_session, fetch_waiting_for_its_turn,
 )  # fmt: skip
 
 

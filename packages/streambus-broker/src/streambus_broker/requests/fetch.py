@@ -67,7 +67,7 @@ if TYPE_CHECKING:
     from streambus_broker.partitions.node import Node
     from streambus_broker.requests.fast_path import FetchFastPath
 
-    _Waiting = tuple[DeferredResponse, FetchRequest, FetchFastPath | None]
+    _Waiting = tuple[DeferredResponse, FetchRequest, FetchFastPath | None, int]
 
 _FRAME_OVERHEAD_BYTES = 256 * 1024  # reserved in a frame for everything but records
 _WAITS_PER_CONNECTION_MAX = 2_000
@@ -188,9 +188,13 @@ class FetchApi:
     def _respond_late(self, fetches: list[_Waiting]) -> None:
         """Serve one connection's due fetches, which share its limit of queued bytes."""
         server = self._node.server
-        for deferred, request, fast_path in fetches:
+        for deferred, request, fast_path, access_version in fetches:
             if deferred.is_gone:
                 deferred.drop()
+                continue
+            if access_version != server.access_version and _is_long_poll(request):
+                # Records may have arrived after a revocation, while this poll waited for its turn.
+                deferred.respond(self._read(request, 0)[0])
                 continue
             call = deferred.call
             if (
@@ -264,7 +268,8 @@ class FetchApi:
 
         if has_records and any(map(is_satisfied, positions)):
             return False
-        waiting: _Waiting = DeferredResponse(call), request, call.connection.fetch_fast_path
+        fast_path = call.connection.fetch_fast_path
+        waiting: _Waiting = DeferredResponse(call), request, fast_path, node.server.access_version
         wait = DelayedFetch(waiting, is_satisfied, tuple(positions))
         node.waits.add(wait)
         self.delayed_count += 1
@@ -388,9 +393,7 @@ class FetchApi:
             code, detail = node.storage.record_failure("read", error)
             return (code, detail, watermark, start, b"", NO_REPLICA, -1)
         except RemotePendingError:
-            if isinstance(request, FetchRequest) and not (
-                request.wait_max_ms and request.bytes_min
-            ):
+            if isinstance(request, FetchRequest) and not _is_long_poll(request):
                 code = ErrorCode.STORAGE_FAILED
                 return (code, STILL_PENDING, watermark, start, b"", NO_REPLICA, -1)
             return (0, None, watermark, start, b"", NO_REPLICA, -1)
@@ -404,6 +407,11 @@ class FetchApi:
             self.follower_reads += 1
             self.follower_read_bytes += len(batches)
         return (0, None, watermark, start, batches, NO_REPLICA, next_offset)
+
+
+def _is_long_poll(request: FetchRequest) -> bool:
+    """Whether a fetch waits for new records; any other waits only for a download."""
+    return bool(request.wait_max_ms and request.bytes_min)
 
 
 def _out_of_range(log: PartitionLog, offset: int) -> FetchResult:
