@@ -120,6 +120,21 @@ def fetch_session(site, topic):
         assert (response.session_epoch, response.partitions) == (0, ())
 
 
+def woken_fetch_session(site, topic):
+    node = site.node
+    request = fetch_request(topic, 1, 0)._replace(session_epoch=0, slots=(0,))
+    with site.native() as client:
+        assert client.call(request, 3).session_epoch
+        again = request._replace(wait_max_ms=WAIT_MS, partitions=(), slots=(), session_epoch=1)
+        client.send(again, 3)
+        [session] = node.waits.sessions.by_partition[node.logs[topic, 0].partition_id]
+        wait_until(lambda: session.wait is not None)
+        node.loop.call_soon_threadsafe(node.waits.remove, session.wait)  # due, but not yet served
+        yield
+        node.loop.call_soon_threadsafe(node.server.complete_fetches, [session.wait])
+        assert b"secret" not in payload(client.receive())
+
+
 def heartbeat_fast_path(site, topic):
     site.admin.reset_group(topic, {TopicPartition(topic, 0): 0})  # waits for the coordinator
     request = p.GroupHeartbeatRequest(
@@ -175,7 +190,7 @@ def kafka_share_session(site, topic):
 CACHES = (
     authorizer, produce_fast_path, fetch_fast_path, heartbeat_fast_path, fetch_session,
     waiting_fetch, waiting_queue_fetch, waiting_link_fetch, kafka_repeated_requests,
-    kafka_fetch_session, kafka_share_session, fetch_waiting_for_its_turn,
+    kafka_fetch_session, kafka_share_session, fetch_waiting_for_its_turn, woken_fetch_session,
 )  # fmt: skip
 
 

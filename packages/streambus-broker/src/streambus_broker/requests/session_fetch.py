@@ -150,9 +150,11 @@ class PendingFetch:
 
     def wake(self) -> None:
         """End the long poll because enough data arrived, a partition moved, or it timed out."""
-        if self._session.poll is self and self._session.wait is not None:
+        session = self._session
+        if session.poll is self and session.wait is not None:
             self._end_wait()
-            self._continue(self._run_slice)
+            is_authorized = session.access == session.connection.access
+            self._continue(self._run_slice if is_authorized else self._finish_early)
 
     def interrupt(self) -> None:
         """Respond now, without reading more records."""
