@@ -4,10 +4,13 @@ import io
 import json
 from datetime import UTC, date, datetime, time
 from decimal import Decimal
+from typing import Annotated
 
 import fastavro
+import msgspec
 import pytest
 
+from streambus_client import Topic
 from streambus_connect._lake.evolution import FIELDS_MAX, walk
 from streambus_connect._lake.schema_types import Avro
 from streambus_connect.errors import ConfigError, InvalidRecordError
@@ -117,6 +120,16 @@ def test_protobuf_and_json_schema_values_keep_their_types(pipeline, tmp_path):
     for lake in lakes(tmp_path, admin):
         lake.write(message, prefix + json.dumps(second, default=str).encode())
         assert read(lake) == [dict.fromkeys(second) | first, dict.fromkeys(first) | second]
+
+
+def test_bytes_of_a_hotfix_under_a_widened_schema_stay_binary(pipeline, tmp_path):
+    pipeline.admin.create_topic("t", partitions=1)
+    for number, (limit, more) in enumerate([(4, []), (8, []), (4, [("note", str, "")])]):
+        data = Annotated[bytes, msgspec.Meta(max_length=limit)]
+        model = msgspec.defstruct("Blob", [("id", int), ("data", data), *more])
+        pipeline.producer.send(Topic("t", value=model), model(number, b"abcd"))
+    (lake := Lake(tmp_path, "parquet", pipeline.admin)).write(*pipeline.values("t", 3))
+    assert column(lake, "data") == [b"abcd"] * 3
 
 
 def change(number, day):

@@ -106,6 +106,16 @@ def test_pydantic_bytes_are_not_taken_for_base64(pipeline, target):
     assert target.rows() == [(b"abcd", [b"x"])]
 
 
+def test_bytes_of_a_hotfix_under_a_widened_schema_are_not_taken_for_base64(pipeline, target):
+    pipeline.admin.create_topic("t")
+    for limit, more in ((4, {}), (8, {}), (4, {"note": (str, "")})):
+        model = pydantic.create_model("Blob", a=(bytes, pydantic.Field(max_length=limit)), **more)
+        pipeline.producer.send(Topic("t", value=model), model(a=b"abcd"))
+    target.open("a bytea, note text", pipeline.admin)
+    target.write(*pipeline.values("t", 3))
+    assert [row[0] for row in target.rows()] == [b"abcd"] * 3
+
+
 @dataclass
 class Visit:
     id: UUID

@@ -15,6 +15,7 @@ import pyarrow as pa
 
 from streambus_connect._lake.evolution import DEPTH_MAX, FIELDS_MAX, innermost
 from streambus_connect._lake.scalars import Mark, declared_field, from_schema, marked
+from streambus_connect._rows.schemas import distinct_branches
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
@@ -206,7 +207,7 @@ class JsonSchema(_Translator):
         return _FORMATS.get(schema.get("format"), pa.string())
 
     def _union(self, branches: list[Any]) -> Any:
-        branches = [each for each in branches if each.get("type") != "null"]
+        branches = distinct_branches(branches)
         if len(branches) == 1:
             return self.type_of(branches[0])
         names = {str(each.get("type")) for each in branches}

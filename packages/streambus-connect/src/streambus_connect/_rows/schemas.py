@@ -18,6 +18,8 @@ _DAYS_IN_400_YEARS = 146_097
 _INFINITE = {9223372036825200000: "infinity", -9223372036832400000: "-infinity"}
 _INFINITE |= {2**63 - 1: "infinity", -(2**63): "-infinity"}  # in microseconds
 _SCALE_MAX = 2**17
+_LIMITS_AND_NOTES = ("min", "max", "exclusive", "title", "description", "default")
+"""The prefixes of the JSON Schema keywords that do not affect a value's encoding."""
 
 
 def _day(days: int) -> str:
@@ -100,12 +102,25 @@ def connect_converter(schema: Any) -> Convert | None:
     return partial(_struct, fields) if fields else None
 
 
+def distinct_branches(branches: list[Any]) -> list[Any]:
+    """A JSON Schema union's branches besides null. A widened one repeats a type for each limit."""
+    found = []
+    for each in branches:
+        keywords = each if isinstance(each, dict) else {}
+        kept = {key: it for key, it in keywords.items() if not key.startswith(_LIMITS_AND_NOTES)}
+        if kept.get("type") != "null" and kept not in found:
+            found.append(kept)
+    return found
+
+
 def json_converter(schema: Any) -> Convert | None:
     """Compile a JSON Schema. Pydantic writes bytes as text, which could be mistaken for base64."""
     match schema:
         case {"format": "binary"}:
             return lambda text: b64encode(text.encode()).decode()
-        case {"anyOf": [inner, {"type": "null"}]} | {"type": "array", "items": inner}:
+        case {"anyOf": list(branches)} if len(distinct := distinct_branches(branches)) == 1:
+            return partial(each_item, item) if (item := json_converter(distinct[0])) else None
+        case {"type": "array", "items": inner}:
             return partial(each_item, item) if (item := json_converter(inner)) else None
         case {"type": "object", "properties": dict(found)}:
             fields = {name: it for name, each in found.items() if (it := json_converter(each))}
