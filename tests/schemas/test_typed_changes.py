@@ -1,9 +1,11 @@
 """Typed topics whose class changes, or that take over from Confluent's serializers."""
 
 import datetime as dt
+import functools
 import io
 import itertools
 import json
+import operator
 import random
 from decimal import Decimal
 from enum import Enum
@@ -446,6 +448,31 @@ def test_a_hotfix_with_an_incompatible_change_is_refused(bus, kind, library):
     send(first | note)
 
 
+def test_a_renamed_class_must_keep_the_types_of_its_fields(bus):
+    def send(name, value):
+        inner = make_model("dataclasses", name, at=type(value))
+        bus.send(model := order("dataclasses", inner), model(due=[inner(value)]))
+
+    send("Slot", "tomorrow")
+    with pytest.raises(IncompatibleSchemaError, match="was str"):
+        send("Delivery", MOMENT)
+
+
+@pytest.mark.parametrize(
+    ("kind", "old", "new"), [(Json, "abcd", b"abcd"), (Json, b"abcd", "abcd"), (Avro, 5, MOMENT)]
+)
+def test_a_field_keeps_its_type_although_another_task_has_its_name(bus, kind, old, new):
+    def send(**values):
+        tasks = [msgspec.defstruct(n, [("to", type(e))], tag=True) for n, e in values.items()]
+        model = order("msgspec", functools.reduce(operator.or_, tasks))
+        bus.send(kind(model), model(due=[]))
+
+    send(Mail=old, Sms=old)
+    with pytest.raises(IncompatibleSchemaError, match=r"field due\[].to was"):
+        send(Mail=new, Sms=old)
+    send(Mail=old, Sms=old, Fax=new)
+
+
 def test_a_hotfix_is_refused_if_no_avro_union_holds_both_types(bus):
     first, second, hotfix = job(id=UUID), job(id=str), job(id=UUID, note=(str, ""))
     for model in (first, second):
@@ -669,3 +696,27 @@ def test_queue_keeps_a_newer_job_for_a_consumer_that_can_read_it(bus, kind, fiel
                 assert record.offset == offset
                 queue.done(record)
             assert queue.health().set_aside == set_aside
+
+
+@each_codec
+@pytest.mark.parametrize(
+    ("narrow", "wide", "other", "value"),
+    [
+        (pydantic.PositiveInt, int, int, -1),
+        (Literal["a"], Literal["a", "b"], Literal["b"], "b"),
+        (Literal["a"], Literal["a", "b"], str, "b"),
+    ],
+)
+def test_queue_keeps_a_job_whose_value_only_another_task_allows(
+    bus, kind, narrow, wide, other, value
+):
+    old, new = (job("M", kind=Literal["M"], to=each) for each in (narrow, wide))
+    sms = job("S", kind=Literal["S"], to=other)
+    bus.admin.create_queue(bus.name, bus.name, retry=Retry(1))
+    for each in (new(kind="M", to=value), sms(kind="S", to=value)):
+        bus.send(kind(model := job(task=new | sms)), model(task=each))
+    topic = Topic(bus.name, value=kind(job(task=old | sms)))
+    with QueueConsumer(bus.broker.address, topic, group=bus.name) as queue:
+        [record] = queue.poll(1, timeout=30)
+        queue.done(record)
+        assert (record.offset, queue.health().set_aside) == (1, 1)

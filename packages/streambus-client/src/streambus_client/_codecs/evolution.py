@@ -8,10 +8,12 @@ other schema, its formats and logical types give a partial one.
 from __future__ import annotations
 
 import json
+import re
 from collections import deque
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Set
 from decimal import Decimal
 from enum import Enum
+from itertools import permutations
 from typing import TYPE_CHECKING, Any, Literal, get_args, get_origin
 
 from streambus_client._codecs.annotations import alternatives, attributes_of, has_attributes
@@ -25,6 +27,8 @@ _Found = Iterator[tuple[str | None, Any]]
 """Pairs of a step and the type that it leads to, or of None and an alternative."""
 
 _MARK = "streambus.outline.v1 "
+_CLASS = re.compile("\0[^\0]*\0")
+"""A partial outline lists each field twice. In the second path, each name has its class's name."""
 _TYPES_MAX = 2000
 """Bounds the outline of classes that refer to each other. The deepest fields are left out."""
 _LIMITS = {
@@ -103,16 +107,35 @@ def misread_fields(
         before = {
             path: [each for each in found if each not in visible.get(path, ())]
             for path, found in outline_of(old).items()
+            if not _CLASS.search(path)
         }
         after = visible | {
             path: [{"type": each["type"]} for each in found]
             for path, found in (declared or {}).items()
         }
+    return _misread(before, after)
+
+
+def misread_shared_fields(
+    old: Schema, new: Schema, declared: Outline, outline_of: Callable[[Schema], Outline]
+) -> Iterator[str]:
+    """Like `misread_fields`, where another class of a union has a field's name and former type."""
+    stored, before, after = stored_outline(old) or {}, {}, outline_of(new)
+    for path, found in outline_of(old).items():
+        shared = declared.get(plain := _CLASS.sub("", path), [])
+        # A format can be a mere annotation of a str.
+        is_declared = {e["type"] for e in after.get(path, ())} <= {e["type"] for e in shared}
+        if plain != path and shared != stored.get(plain) and is_declared:
+            before[path] = [each for each in found if any(reads(e, each) for e in shared)]
+    return _misread(before, after)
+
+
+def _misread(before: Outline, after: Outline) -> Iterator[str]:
     for path, found in before.items():
         for each in single_values(found) if path in after else ():
             if not any(reads(other, each) for other in after[path]):
                 now = " or ".join(map(_describe, after[path]))
-                subject = f"field {path}" if path else "the value"
+                subject = f"field {_CLASS.sub('', path)}" if path else "the value"
                 yield f"{subject} was {_describe(each)}, and is now {now}"
                 break
 
@@ -123,6 +146,22 @@ def unknown_members(written: Outline, declared: Outline) -> Iterator[tuple[str, 
         for each in single_values(written[path]):
             if "values" in each and not any(reads(other, each) for other in declared[path]):
                 yield path, each["values"][0]
+
+
+def may_hide_change(written: Outline, declared: Outline) -> bool:
+    """Whether a field differs, and has alternatives that overlap.
+
+    The classes of a union share a path if they use one field name. An outline does not tell which
+    class has which alternative, so one class's values can hide that another has gained them.
+    """
+    return any(
+        value["type"] in _READ_AS and reads(one, value)
+        for path in written.keys() & declared.keys()
+        if written[path] != declared[path]
+        for outline in (written, declared)
+        for one, other in permutations(outline[path], 2)
+        for value in single_values([other])
+    )
 
 
 def single_values(found: list[dict[str, Any]]) -> Iterator[dict[str, Any]]:
@@ -167,11 +206,12 @@ def _outline(root: Any, expand: Callable[[Any], _Found]) -> Outline:
         path, node, parents = pending.popleft()
         for step, found in expand(node):
             if step is None:
-                if found not in outline.setdefault(path, []):
-                    outline[path].append(found)
+                for key in (_CLASS.sub("", path), path):
+                    if found not in outline.setdefault(key, []):
+                        outline[key].append(found)
             elif not any(found is each for each in parents):
                 pending.append(((path + step).removeprefix("."), found, (*parents, node)))
-    unfinished = {path for path, _, _ in pending}
+    unfinished = {key for path, _, _ in pending for key in (_CLASS.sub("", path), path)}
     return {path: found for path, found in outline.items() if path not in unfinished}
 
 
@@ -249,7 +289,8 @@ def json_outline(schema: Schema) -> Outline:
         for key, step in (("items", "[]"), ("additionalProperties", "{}")):
             if node.get(key):
                 yield step, node[key]
-        yield from ((f".{name}", each) for name, each in node.get("properties", {}).items())
+        for name, each in node.get("properties", {}).items():
+            yield f".{name}\0{node.get('title')}\0", each
         if "string" in node.get("type", ()):
             meaning = node.get("contentEncoding", node.get("format"))
             yield None, {"type": _FORMATS.get(meaning, meaning)}
@@ -263,7 +304,7 @@ def avro_outline(root: AvroType) -> Outline:
     def expand(node: AvroType) -> _Found:
         step = {"array": "[]", "map": "{}"}.get(node.kind, "")
         yield from ((step, each) for each in node.members)
-        yield from ((f".{name}", each) for name, each in node.fields.items())
+        yield from ((f".{name}\0{node.name}\0", each) for name, each in node.fields.items())
         if node.kind in _AVRO_TYPES:
             logical = _AVRO_TYPES.get(node.spec.get("logicalType", ""))
             yield None, {"type": logical or _AVRO_TYPES[node.kind]}

@@ -172,6 +172,7 @@ class _Merge:
         if not (isinstance(own, dict) and isinstance(old, dict)):
             return old
         if "$ref" in own and old.get("$ref", own["$ref"]) != own["$ref"]:
+            self._unrelated.clear()  # the two classes' fields are the same ones
             return old  # JSON stores no class names, so a renamed class may still fit
         ours, theirs = _json_branches(own), _json_branches(old)
         names = self._members(place, ours, theirs, lambda a, b: _json_reads(ours[a], theirs[b]))

@@ -13,7 +13,12 @@ import re
 from typing import TYPE_CHECKING, Any
 
 from streambus_client._codecs.avro import Avro
-from streambus_client._codecs.evolution import misread_fields, stored_outline, unknown_members
+from streambus_client._codecs.evolution import (
+    may_hide_change,
+    misread_fields,
+    stored_outline,
+    unknown_members,
+)
 from streambus_client._codecs.protobuf import Protobuf
 from streambus_client._codecs.round_trip import FieldError
 from streambus_client._typed.registry import FRAME_BYTES, MAGIC, fetch, subjects_of
@@ -73,12 +78,14 @@ class Diagnosis:
 
 
 def _is_wider(codec: SchemaCodec[Any], writer: Schema) -> bool:
-    """Whether the writer's class has further fields, or allows further values in a field."""
+    """Whether the writer's class has further fields, or may allow further values in a field."""
     written, declared = stored_outline(writer), codec._class_outline()
     if written is None or declared is None or codec._schema is None:
         return False
     widened = misread_fields(writer, codec._schema, declared, codec._outline_of)
-    return bool(written.keys() - declared.keys()) or any(widened)
+    return (
+        bool(written.keys() - declared.keys()) or any(widened) or may_hide_change(written, declared)
+    )
 
 
 def _is_valid(writer: Schema, payload: bytes) -> bool:

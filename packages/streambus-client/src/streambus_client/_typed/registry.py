@@ -9,7 +9,7 @@ from urllib.parse import quote
 
 from streambus_client._admin.schemas import request_schemas
 from streambus_client._codecs.base import Schema, SchemaCodec
-from streambus_client._codecs.evolution import misread_fields, with_outline
+from streambus_client._codecs.evolution import misread_fields, misread_shared_fields, with_outline
 from streambus_client._codecs.subsets import is_subset
 from streambus_client._codecs.widening import widen
 from streambus_client._network.operations import RetryDeadline
@@ -196,6 +196,8 @@ def _check_readable(
     for number, old in earlier.items():
         with _parsing(f"version {number}"):
             problems = "; ".join(misread_fields(old, new, outline, codec._outline_of))
+            if outline and not problems:
+                problems = "; ".join(misread_shared_fields(old, new, outline, codec._outline_of))
         if problems:
             detail = f"the new type cannot read all records of version {number}: {problems}"
             raise IncompatibleSchemaError(_INCOMPATIBLE, detail)
