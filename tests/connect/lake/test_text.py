@@ -47,6 +47,32 @@ def test_check_accepts_files_of_json(pipeline):
         assert check(pipeline, source, {}) == []
 
 
+def test_check_passes_if_the_text_becomes_dead_letters(pipeline):
+    (pipeline.folder / "app.log").write_text("starting\n" * 20 + '{"id": 1}\n')
+    settings = {"dead_letters": "dead"}
+    assert [each["level"] for each in check(pipeline, {}, settings)] == ["warning"]
+    pipeline.start(pipeline.source(**TAIL)).wait_for_records(21)
+    lake = Lake(pipeline.folder, "parquet", **settings)
+    pipeline.start(lake.file).wait_for_records(1)
+    assert lake.rows() == [{"id": 1}]
+
+
+def test_check_passes_if_the_sink_starts_after_the_text(pipeline):
+    (pipeline.folder / "app.log").touch()
+    pipeline.produce("t", [b"text"], partition=0)
+    [finding] = check(pipeline, {}, {"initial_position": {"t": {"0": 1}}})
+    pipeline.admin.reset_group("connect-out", {WHERE: 1})
+    assert check(pipeline, {}, {}) == [finding]
+
+
+def test_check_gives_no_unread_lines_to_a_sql_sink(pipeline, database):
+    database.execute("create table t (id int primary key)")
+    (pipeline.folder / "app.log").write_text('{"id": 1, "skipped": 1}\n')
+    sink = {"type": "sql", "url": database.url, "mode": "insert", "topics": ["t"]}
+    file = pipeline.file("both", sources={"in": TAIL}, sinks={"out": sink})
+    assert rows(pipeline, "check", file) == []
+
+
 def test_check_only_warns_of_stray_or_skipped_text(tmp_path):
     sink = Lake(tmp_path, "parquet").sink()
     assert [each.is_error for each in sink.check([batch([b"text", {"id": 1}])])] == [False]

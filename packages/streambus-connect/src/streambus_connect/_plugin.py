@@ -106,6 +106,12 @@ class PositionFinding(Finding):
     __slots__ = ()
 
 
+class RecordFinding(Finding):
+    """A sink refuses its samples. It becomes a warning if the runtime may skip those records."""
+
+    __slots__ = ()
+
+
 class Reset(NamedTuple):
     """What ``streambus connect reset`` requests of a source.
 
@@ -279,7 +285,7 @@ class Source(Plugin, ABC):
         return ()
 
     def samples_of_check(self) -> Iterable[SourceRecord]:
-        """Unwritten records that ``check`` has seen. Their topics' sinks are tested on them."""
+        """Unwritten records that ``check`` has seen. Their sinks may be tested on them."""
         return ()
 
     def topics(self) -> Iterable[str]:
@@ -325,6 +331,10 @@ class Sink(Plugin, ABC):
     def rival_positions(self, partitions: list[TopicPartition]) -> dict[str, Positions]:
         """The positions of other sinks in this destination, by name, to detect a renamed sink."""
         return {}
+
+    def wants_source_samples(self) -> bool:
+        """Whether ``check`` also gets the sources' samples, which may be parts of records."""
+        return False
 
     def remedy_for(self, value: bytes | None) -> str:
         """A change of the settings that would make a refused value valid, if one is known."""

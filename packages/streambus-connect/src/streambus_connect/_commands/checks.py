@@ -14,7 +14,14 @@ from streambus_client import RecordColumns
 from streambus_client.errors import NotAllowedError
 from streambus_connect._commands.output import CHECK_FAILED, DEFAULT_BROKERS, USAGE, Output
 from streambus_connect._config.options import SinkOptions, SourceOptions, is_topic_name
-from streambus_connect._plugin import Finding, Position, PositionFinding, Sink, Source
+from streambus_connect._plugin import (
+    Finding,
+    Position,
+    PositionFinding,
+    RecordFinding,
+    Sink,
+    Source,
+)
 from streambus_connect._rows.tables import TableSink, TableSource
 from streambus_connect._runtime.checkpoints import checkpoint_topic, stored_position
 from streambus_connect._runtime.cluster import retained_offsets
@@ -228,11 +235,21 @@ class _Check:
                     samples += task.cluster.read(
                         {x: offsets[x][-_SAMPLE_OFFSETS:] for x in largest}
                     )
-        samples += self._planned_samples({each.topic for each in samples})
+        if isinstance(sink, Sink) and sink.wants_source_samples():
+            samples += self._planned_samples({each.topic for each in samples})
         with self._step():
-            self._findings.extend(sink.check(samples))
+            for each in sink.check(samples):
+                is_warning = isinstance(each, RecordFinding) and self._may_skip_records()
+                self._findings.append(each._replace(is_error=False) if is_warning else each)
         if retained:
             self._positions(sink, list(retained))
+
+    def _may_skip_records(self) -> bool:
+        options = self._task.connector.options
+        assert isinstance(options, SinkOptions)
+        if options.dead_letters or options.initial_position:
+            return True
+        return self._topics is not None and any(group_offsets(self._task).values())
 
     def _positions(self, sink: Any, partitions: list[TopicPartition]) -> None:
         task = self._task

@@ -17,7 +17,7 @@ from streambus_connect._lake.evolution import walk, with_declared, with_written
 from streambus_connect._lake.scalars import EPOCH, declared_field
 from streambus_connect._lake.store import Bucket, Folder
 from streambus_connect._lake.writer_schemas import WriterSchemas
-from streambus_connect._plugin import Finding, Sink
+from streambus_connect._plugin import Finding, RecordFinding, Sink
 from streambus_connect._rows.changes import Origin, Row, is_envelope, refuse
 from streambus_connect._rows.reader import RowReader, is_plain_text, origins_of
 from streambus_connect.errors import InvalidRecordError, OutageError
@@ -163,6 +163,10 @@ class LakeSink(Sink):
         refuse(invalid | {origin: reason for origin, row in rows if type(row) is not dict})
         return rows
 
+    def wants_source_samples(self) -> bool:
+        """They reveal plain text before the first run."""
+        return True
+
     def remedy_for(self, value: bytes | None) -> str:
         """Suggest ``text_column`` for plain text, unless the sink expects envelopes."""
         if self._unwraps or self.settings.text_column or not is_plain_text(value):
@@ -196,7 +200,7 @@ class LakeSink(Sink):
             stored = self.positions(list({TopicPartition(*each[:2]) for each in batches}))
             starts = {where.partition: each.offset for where, each in stored.items()}
             if all(each.offset >= starts.get(each.partition, 0) for each in records):
-                return Finding(f"the records of {topic} are invalid: {error}", fixes[0])
+                return RecordFinding(f"the records of {topic} are invalid: {error}", fixes[0])
         remedy = f'to skip such records, set dead_letters = "{self.context.name}.dead"'
         if fix := next(filter(None, fixes), ""):
             remedy = f"{fix}; {remedy}"
