@@ -136,6 +136,30 @@ def test_restored_disk_image_and_invalidated_slot_are_gaps(own):
     assert_gap(shop, "invalidated")
 
 
+def test_hidden_change_is_no_restore_if_its_table_awaits_a_copy(shop, monkeypatch):
+    """The position passes a change without reading it, as it can on 16.8."""
+    shop.sql(TABLE)
+    shop.open().drain()
+    shop.sql("insert into t values (1)")
+    shop.take(1, confirm=False)
+    shop.stop()
+    [[end]] = shop.sql("insert into t values (2)", "select pg_current_wal_flush_lsn() - '0/0'")
+    passed = shop.position | {"lsn": int(end), "changes": 0, "pending": ["public.t"]}
+    unfixed = dict.fromkeys(range(99), 99)
+    for fixed, difference in (
+        ({}, {}),
+        (unfixed, {"pending": []}),
+        (unfixed, {"cursor": {"table": "public.t", "order": "", "key": [], "rows": 1}}),
+        (unfixed, {"last_commit": [passed["last_commit"][0], 1]}),
+    ):
+        monkeypatch.setattr(slot, "FIXED_MINOR_VERSIONS", fixed)
+        shop.position = passed | difference
+        with pytest.raises(GapError, match="restored"):
+            shop.open()
+    shop.position = passed
+    assert ids(shop.open().drain()) == [1, 2]
+
+
 def test_failover_resumes_or_stops(own):
     """patroni/patroni#1056: only version 17 and later copy the slot to a standby."""
     primary, shop = own

@@ -1,6 +1,6 @@
 import pytest
 
-from streambus_connect._postgres import reader
+from streambus_connect._postgres import reader, slot
 from streambus_connect._postgres.pgoutput import format_lsn
 from streambus_connect.errors import FatalError, GapError
 from tests.connect.postgres.driver import TABLE, ids
@@ -45,7 +45,7 @@ def test_new_outbox_delivers_each_event_once_and_in_order(shop, kind):
 @pytest.mark.parametrize("has_restarts", [False, True])
 def test_outbox_whose_copy_fails_delays_only_its_own_events(shop, monkeypatch, has_restarts):
     fixed = dict.fromkeys(range(14, 30), 99 * has_restarts)
-    monkeypatch.setattr(reader, "FIXED_MINOR_VERSIONS", fixed)
+    monkeypatch.setattr(slot, "FIXED_MINOR_VERSIONS", fixed)
     role = f"tenant_{has_restarts:d}"
     shop.sql(f"create role {role} login replication", BOX.format("box2", "serial"))
     shop.sql(emit(1, 2, "box2"), TABLE, f"grant select on box2, t to {role}")

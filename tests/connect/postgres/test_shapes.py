@@ -3,7 +3,7 @@ from contextlib import closing
 
 import pytest
 
-from streambus_connect._postgres import reader
+from streambus_connect._postgres import reader, slot
 from streambus_connect._postgres.connection import Connection
 from streambus_connect._postgres.settings import PostgresSettings
 from tests.connect.postgres.driver import TABLE, events, ids
@@ -138,7 +138,7 @@ def test_keyless_table_that_waits_for_a_grant_arrives_once(shop):
 
 def test_transaction_that_spans_a_tables_publication_hides_no_later_change(shop, monkeypatch):
     """Only older servers, such as 16.8, would hide it. Others must tolerate the restart."""
-    monkeypatch.setattr(reader, "FIXED_MINOR_VERSIONS", dict.fromkeys(range(99), 99))
+    monkeypatch.setattr(slot, "FIXED_MINOR_VERSIONS", dict.fromkeys(range(99), 99))
     monkeypatch.setattr(reader, "RECONCILE_S", 0)
     shop.sql("create table first (id int primary key)")
     shop.open().drain()

@@ -67,9 +67,6 @@ if TYPE_CHECKING:
 
 RECONCILE_S = 5.0
 """How often the catalog is read for tables that were added or have left the publication."""
-FIXED_MINOR_VERSIONS = {14: 18, 15: 13, 16: 9, 17: 5}
-"""Before these, a transaction that is open while its table is published can hide all further
-changes of that table from the stream. A stream that starts after the transaction has them."""
 
 
 def _move(position: Position | Backlog, lsn: int) -> None:
@@ -107,8 +104,7 @@ class Reader:
         self._omitted_until: dict[
             int, float
         ] = {}  # the LSN, by the OID of an excluded table's root
-        fixed = FIXED_MINOR_VERSIONS.get(connection.version, 0)
-        self._needs_restart = self._misses_new_tables = connection.minor_version < fixed
+        self._needs_restart = self._misses_new_tables = slot.misses_new_tables
         self._previous_lsn = position.lsn
         self._batch = Batch()
         self._pause_lsn = math.inf

@@ -31,6 +31,9 @@ _STATE = """
 """
 RELEASE_S = 15
 """The wait for a slot in use. It exceeds the ``wal_sender_timeout`` of a frozen predecessor."""
+FIXED_MINOR_VERSIONS = {14: 18, 15: 13, 16: 9, 17: 5}
+"""Before these, a transaction that is open while its table is published can hide all further
+changes of that table from the stream. A stream that starts after the transaction has them."""
 _SLOW_CREATION_S, _CREATION_S_MAX = 10, 3600
 _DELAYED = "an open transaction has delayed a new slot; see pg_stat_activity and pg_prepared_xacts"
 
@@ -77,6 +80,12 @@ class Slot:
     ) -> None:
         self._settings, self._context, self._connection = settings, context, connection
         self.name = settings.slot or default_name(context.name)
+
+    @property
+    def misses_new_tables(self) -> bool:
+        """Whether a stream of this server can hide the changes of a newly published table."""
+        fixed = FIXED_MINOR_VERSIONS.get(self._connection.version, 0)
+        return self._connection.minor_version < fixed
 
     def state(self) -> _State | None:
         """Read the slot's state; None if it does not exist."""
@@ -154,13 +163,22 @@ class Slot:
             return
         lsn, time_us = position.last_commit
         expected, last = position.last_commit if time_us and lsn >= confirmed else None, None
+        hidden = self._uncopied(position) if self.misses_new_tables else set()
         with closing(self.stream(publication, lsn)) as stream:
-            for begin, _, _ in stream.scan(position.lsn + bool(position.changes)):
+            for begin, _, change in stream.scan(position.lsn + bool(position.changes)):
+                if change.oid in hidden and (begin.lsn, begin.time_us) != expected:
+                    continue  # the former stream may have hidden it, and the copy will contain it
                 last = begin.lsn, begin.time_us
                 if last != expected or begin.lsn == position.lsn:
                     break
         if last != expected:
             raise gap_error("the database was restored to an earlier state", self._context)
+
+    def _uncopied(self, position: Position) -> set[int]:
+        """The tables whose copy has not begun, except outboxes: a copy lacks deleted events."""
+        begun = {each.table for each in (position.cursor, position.suspended) if each}
+        names = position.tables.keys() & (set(position.pending) - begun)
+        return {position.tables[x].oid for x in names if not self._settings.is_outbox(x)}
 
     def unreadable(self, publication: str, lsn: int) -> list[tuple[int, int]]:
         """The range after an LSN, if any, in which the publication did not exist.
