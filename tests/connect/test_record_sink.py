@@ -63,6 +63,10 @@ def test_initial_position_applies_once_and_must_match_the_group(pipeline, endpoi
     stale = start(name="stale", initial_position={"t": {"0": 3}})
     assert "group's offset 1" in stale.wait_for("failed").error
     assert endpoint.accepted() == [b"a", b"b"]
+    assert stale.wait_for("failed").remedy.startswith("remove it")
+    stale.stop()
+    start(name="stale").wait_for_records(4)
+    assert sorted(endpoint.accepted()[2:]) == [b"1", b"2", b"a", b"b"]
 
 
 def test_retry_after_pauses_all_keys_but_not_the_shutdown(pipeline, endpoint, start):

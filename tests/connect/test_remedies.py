@@ -90,6 +90,36 @@ def test_accepted_gap_keeps_retained_records_and_repeats_no_other_topic(pipeline
     assert sorted(events.values()) == numbers(4)
 
 
+def test_invalid_setting_has_its_remedy_in_check(pipeline):
+    file = pipeline.sink(type="files", path="lake", topics=["t"], format="lines", unwrap=True)
+    [finding] = rows(pipeline, "check", file, code=2)
+    assert finding["problem"] == "sinks.out.unwrap does not suit the format lines; remove it"
+    assert finding["remedy"] == "remove it"
+
+
+@pytest.mark.parametrize("setting", [{"columns": {"id": "double"}}, {"partition_by": ["id"]}])
+def test_setting_that_differs_from_the_table_is_removed(pipeline, setting):
+    pipeline.produce("t", [b'{"id": 0}'])
+    (running := pipeline.start(Lake(pipeline.folder, "delta").file)).wait_for_records(1)
+    running.stop()
+    pipeline.produce("t", [b'{"id": 1}'])
+    file = Lake(pipeline.folder, "delta", **setting).file
+    assert remedy_of(pipeline, file, pipeline.start(file)).startswith("remove")
+    lake = Lake(pipeline.folder, "delta")
+    pipeline.start(lake.file).wait_for_records(1)
+    assert lake.rows() == [{"id": 0}, {"id": 1}]
+
+
+def test_source_leaves_an_unsuitable_slot_for_another_name(pipeline, database):
+    database.execute("create table t (id int primary key); insert into t values (1)")
+    database.execute("select pg_create_logical_replication_slot('theirs', 'pgoutput', false, true)")
+    settings = {"type": "postgres", "url": database.url, "tables": ["public.t"]}
+    file = pipeline.source(**settings, slot="theirs")
+    assert remedy_of(pipeline, file, pipeline.start(file)) == "choose another name"
+    pipeline.start(pipeline.source(**settings, slot="ours"))
+    assert [json.loads(each)["after"] for each in pipeline.values("in.public.t", 1)] == [{"id": 1}]
+
+
 def test_connector_of_another_type_continues_once_its_type_is_restored(pipeline):
     (events := Events(pipeline.folder)).add(numbers(1))
     (running := pipeline.start(pipeline.source(type=SOURCE, path=events.path))).wait_for_records(1)

@@ -291,6 +291,13 @@ def test_new_table_is_partitioned_by_the_records_date(tmp_path):
     assert (lake.root / "t/_date=1970-01-02").is_dir()
     with pytest.raises(ConfigError, match="differs from the table"):
         Lake(tmp_path, "delta", partition_by=["id"]).write({"id": 2})
+    rows, old = pa.Table.from_pylist(lake.rows()), lake.sink().positions([WHERE])
+    write_deltalake(
+        lake.root / "t", rows, mode="overwrite", schema_mode="overwrite", partition_by=["id"]
+    )
+    Lake(tmp_path, "delta", partition_by=["id"]).write({"id": 2})
+    assert [each["id"] for each in lake.rows()] == [0, 1, 2]
+    assert lake.sink().positions([WHERE])[WHERE].offset == old[WHERE].offset + 1
 
 
 def test_cached_positions_follow_other_writers_and_a_restore(tmp_path):

@@ -81,7 +81,9 @@ class HttpSettings:
                 raise ConfigError(f"headers.{name}", "must be one line of ASCII")
         for key in ("delivered_statuses", "invalid_statuses"):
             if found := [each for each in getattr(self, key) if each in _OUTAGE_STATUSES]:
-                raise ConfigError(key, f"has {found[0]}, which indicates an outage; remove it")
+                raise ConfigError(
+                    key, f"has {found[0]}, which indicates an outage", remedy="remove it"
+                )
         self.signing_keys()
 
     def signing_keys(self) -> list[bytes]:
@@ -92,7 +94,7 @@ class HttpSettings:
             keys = [b64decode(each + "=" * (-len(each) % 4), validate=True) for each in texts]
             if all(len(each) >= _SECRET_BYTES_MIN for each in keys):
                 return keys
-        raise ConfigError("secret", f"must be 24 or more bytes in base64; {_NEW_SECRET}")
+        raise ConfigError("secret", "must be 24 or more bytes in base64", remedy=_NEW_SECRET)
 
 
 def _record_headers(record: Record, body: bytes, keys: list[bytes], now_s: int) -> dict[str, str]:

@@ -117,13 +117,15 @@ class ScheduleSettings:
         try:
             zone = ZoneInfo(self.timezone)
         except (KeyError, ValueError, OSError) as error:
-            raise ConfigError("timezone", 'is unknown; use a name like "Europe/Paris"') from error
+            raise ConfigError(
+                "timezone", "is unknown", remedy='use a name like "Europe/Paris"'
+            ) from error
         try:
             next(CronSim(_MACROS.get(self.cron, self.cron), datetime.now(zone)))
         except (CronSimError, StopIteration) as error:
             problem = str(error).lower() or "it never matches"
             example = 'minute, hour, day, month and weekday, as in "30 2 * * MON-FRI"'
-            raise ConfigError("cron", f"is invalid: {problem}; give {example}") from error
+            raise ConfigError("cron", f"is invalid: {problem}", remedy=f"give {example}") from error
 
 
 class ScheduleSource(Source):
@@ -143,7 +145,7 @@ class ScheduleSource(Source):
             self._position = msgspec.convert(position or self._opened, _Position)
         except msgspec.ValidationError as error:
             remedy = "upgrade streambus-connect, or rename the connector"
-            raise ConfigError("the position", f"is unknown: {error}; {remedy}") from error
+            raise ConfigError("the position", f"is unknown: {error}", remedy=remedy) from error
 
     def read(self, limits: Limits) -> tuple[list[SourceRecord], Json]:
         """Return the ticks that are due. A former expression applies until this source's start."""
@@ -200,5 +202,7 @@ class ScheduleSource(Source):
     def reset(self, position: Json | None, request: Reset) -> Json:  # noqa: ARG002 - it is replaced
         """``latest`` continues from the present."""
         if request.action != "latest":
-            raise ConfigError(request.action, "is not a reset of a schedule; use --to latest")
+            raise ConfigError(
+                request.action, "is not a reset of a schedule", remedy="use --to latest"
+            )
         return msgspec.to_builtins(self._starting(time.time()))

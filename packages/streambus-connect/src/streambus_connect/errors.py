@@ -54,13 +54,14 @@ class ConfigError(FatalError):
 
     Attributes:
         key: The setting's name.
-        problem: The rest of the sentence, with a remedy. It never contains a secret.
+        problem: The rest of the sentence, including ``remedy``. It never contains a secret.
     """
 
-    def __init__(self, key: str, problem: str) -> None:
-        super().__init__(key, problem)
+    def __init__(self, key: str, problem: str, *, remedy: str = "") -> None:
         self.key = key
-        self.problem = problem
+        self.remedy = remedy
+        self.problem = f"{problem}; {remedy}" if remedy else problem
+        super().__init__(key, self.problem)
 
     def __str__(self) -> str:
         return f"{self.key} {self.problem}"

@@ -76,7 +76,7 @@ def _invalid_settings(session: Session, section: Section, error: ConfigError) ->
     """Validation stops at the first invalid key, so repeat it without that key."""
     seen = set()
     while (key := error.key.removeprefix(f"{section}.")) not in seen:
-        yield Finding(str(error), "")
+        yield Finding(str(error), error.remedy)
         seen.add(key)
         rest = {name: value for name, value in section.table.items() if name not in seen}
         try:

@@ -30,7 +30,7 @@ def serve(address: str, supervisor: Supervisor) -> Iterator[None]:
     """Listen on ``[HOST:]PORT``; the default host is loopback."""
     match = re.fullmatch(r"(?:\[?([\w.:%-]+)\]?:)?([0-9]{1,5})", address, re.ASCII)
     if not match or not 0 < int(match[2]) < 2**16:
-        raise ConfigError("--http", f"is {address!r}; use PORT or HOST:PORT")
+        raise ConfigError("--http", f"is {address!r}", remedy="use PORT or HOST:PORT")
 
     def statuses() -> list[Status]:
         return [each.status for each in supervisor.children]

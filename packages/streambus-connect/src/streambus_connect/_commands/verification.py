@@ -141,7 +141,9 @@ class VerifyCommand:
             raise ConfigError(name, "is not a postgres source, or a sql or delta sink, of the file")
         for kind, types in (("source", "postgres"), ("sink", "sql or delta")):
             if not (found := [each for each in usable if each.kind == kind]):
-                raise ConfigError("the file", f"has no {types} {kind}; put both sides in one file")
+                raise ConfigError(
+                    "the file", f"has no {types} {kind}", remedy="put both sides in one file"
+                )
             yield from [each for each in found if each.name in self.names] or found
 
     def _progress(self, text: str) -> None:
@@ -162,7 +164,9 @@ class VerifyCommand:
         names = {each.table for each in (*skipped, *(x.result for x in pairs))}
         for pattern in self.tables or ["*"]:
             if not any(each == pattern or fnmatchcase(each, pattern) for each in names):
-                raise ConfigError(pattern, "matches no table of the source; use schema.table")
+                raise ConfigError(
+                    pattern, "matches no table of the source", remedy="use schema.table"
+                )
         for task in sinks:
             _mark_shared(task, own := [each for each in pairs if each.task is task])
             topics = set(input_topics(task)[0]).difference(x.topic for x in own) if own else ()

@@ -106,13 +106,15 @@ def load_connector(section: Section) -> Connector:
             if key not in known:
                 near = get_close_matches(key, known, n=1)
                 advice = f"did you mean {near[0]}?" if near else f"use {', '.join(sorted(known))}"
-                raise ConfigError(key, f"is not a setting of {type_name}; {advice}")
+                raise ConfigError(key, f"is not a setting of {type_name}", remedy=advice)
             secrets.update(find_secrets(key, value, is_secret=not known[key].repr))
         secrets = without_names(secrets, section.name, table)
         built = _build(options, table), _build(settings, table)
         return Connector(section, type_name, plugin, *built, frozenset(secrets))
     except ConfigError as error:
-        raise ConfigError(f"{section}.{error.key}", redact(error.problem, secrets)) from None
+        named = ConfigError(f"{section}.{error.key}", redact(error.problem, secrets))
+        named.remedy = redact(error.remedy, secrets)
+        raise named from None
     except Exception as error:  # noqa: BLE001 - from the plugin's module or its `__post_init__`
         problem = f"is invalid: {type(error).__name__}: {error}"
         raise ConfigError(str(section), redact(problem, secrets)) from None
@@ -131,9 +133,11 @@ def _expand(key: str, value: Any, section: Section, secrets: set[str]) -> Any:
             except (OSError, InputError) as error:
                 raise ConfigError(key, f"refers to an unreadable file: {error}") from error
         elif not re.fullmatch(r"[\w.-]+", name):  # a shell's default value may be a secret
-            raise ConfigError(key, "has an invalid reference; use ${VARIABLE} or ${file:PATH}")
+            raise ConfigError(
+                key, "has an invalid reference", remedy="use ${VARIABLE} or ${file:PATH}"
+            )
         elif not (text := os.environ.get(name, "")):
-            raise ConfigError(key, f"needs the environment variable {name}; set it")
+            raise ConfigError(key, f"needs the environment variable {name}", remedy="set it")
         secrets.update(find_secrets(name, text, is_secret=is_file))
         return text
 
@@ -159,7 +163,7 @@ def _load_plugin(section: Section, name: str) -> tuple[type, type[Options]]:
         python = shlex.quote(sys.executable)  # `pip` may belong to another environment
         install = f"{python} -m pip install" if find_spec("pip") else f"uv pip install -p {python}"
         remedy = f"run `{install} {needs}`" if needs else "check its installation"
-        raise ConfigError("type", f"cannot be loaded: {error}; {remedy}") from error
+        raise ConfigError("type", f"cannot be loaded: {error}", remedy=remedy) from error
     for base, options in _OPTIONS[section.kind].items():
         if isinstance(plugin, type) and issubclass(plugin, base):
             if missing := getattr(plugin, "__abstractmethods__", ()):
@@ -167,9 +171,11 @@ def _load_plugin(section: Section, name: str) -> tuple[type, type[Options]]:
             for method in dir(base):  # its call would return at once, and look like a success
                 function = getattr(plugin, method)
                 if inspect.iscoroutinefunction(function) or inspect.isasyncgenfunction(function):
-                    raise ConfigError("type", f"has `async def {method}`; use a plain `def`")
+                    raise ConfigError(
+                        "type", f"has `async def {method}`", remedy="use a plain `def`"
+                    )
                 if inspect.isgeneratorfunction(function) and method not in ("check", "topics"):
-                    raise ConfigError("type", f"has `yield` in {method}; use `return`")
+                    raise ConfigError("type", f"has `yield` in {method}", remedy="use `return`")
             return plugin, options
     bases = " or ".join(each.__name__ for each in _OPTIONS[section.kind])
     raise ConfigError("type", f"must name a subclass of {bases}")
@@ -195,7 +201,7 @@ def _build(kind: Any, table: dict[str, Any]) -> Any:
         key = each.name
         if key not in table:
             if each.init and each.default is MISSING and each.default_factory is MISSING:
-                raise ConfigError(key, "is missing; add it")
+                raise ConfigError(key, "is missing", remedy="add it")
             continue
         value = table[key]
         try:

@@ -59,18 +59,28 @@ def read_sections(path: str | Path, names: Sequence[str] = ()) -> list[Section]:
     sections: dict[str, Section] = {}
     for heading, tables in document.items():
         if heading not in _KINDS or not isinstance(tables, dict):
-            raise ConfigError(heading, "is unexpected; use [sources.NAME] and [sinks.NAME]")
+            raise ConfigError(
+                heading, "is unexpected", remedy="use [sources.NAME] and [sinks.NAME]"
+            )
         for name, table in tables.items():
             key = f"{heading}.{name}"
             if not isinstance(table, dict):
-                raise ConfigError(key, f"is outside a connector; put it under [{heading}.NAME]")
+                raise ConfigError(
+                    key, "is outside a connector", remedy=f"put it under [{heading}.NAME]"
+                )
             if not re.fullmatch(r"[A-Za-z0-9][A-Za-z0-9._-]{0,199}", name):
-                raise ConfigError(key, "has an invalid name; use letters, digits and . _ -")
+                raise ConfigError(
+                    key, "has an invalid name", remedy="use letters, digits and . _ -"
+                )
             if name in sections:
-                raise ConfigError(key, f"has the same name as {sections[name]}; rename one")
+                raise ConfigError(
+                    key, f"has the same name as {sections[name]}", remedy="rename one"
+                )
             sections[name] = Section(_KINDS[heading], name, folder, table)
     if not sections:
-        raise ConfigError(str(path), "has no connector; add [sources.NAME] or [sinks.NAME]")
+        raise ConfigError(
+            str(path), "has no connector", remedy="add [sources.NAME] or [sinks.NAME]"
+        )
     for name in names:
         if name not in sections:
             raise ConfigError(name, f"is not in {path}, which has {', '.join(sections)}")

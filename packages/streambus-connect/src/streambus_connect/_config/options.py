@@ -30,7 +30,8 @@ def check_topic_name(key: str, name: str) -> None:
     if not is_topic_name(name):
         raise ConfigError(
             key,
-            "is not a valid topic name; use 1 to 249 of the characters a-z A-Z 0-9 . _ -,"
+            "is not a valid topic name",
+            remedy="use 1 to 249 of the characters a-z A-Z 0-9 . _ -,"
             f" without the prefixes __ and {INTERNAL_PREFIX}",
         )
 
@@ -40,8 +41,8 @@ def expand_home(key: str, path: str) -> Path:
     try:
         return Path(path).expanduser()
     except RuntimeError as error:
-        problem = "has a path with ~, but that home directory is unknown; use an absolute path"
-        raise ConfigError(key, problem) from error
+        problem = "has a path with ~, but that home directory is unknown"
+        raise ConfigError(key, problem, remedy="use an absolute path") from error
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -99,7 +100,9 @@ class SinkOptions(Options):
         for topic in self.topics:
             check_topic_name("topics", topic.replace("*", "x"))
         if self.dead_letters is not None and self.reads(self.dead_letters):
-            raise ConfigError("dead_letters", "matches the sink's own topics; use another name")
+            raise ConfigError(
+                "dead_letters", "matches the sink's own topics", remedy="use another name"
+            )
         if not all(map(self.reads, self.initial_position)):
             raise ConfigError("initial_position", "names a topic that the sink does not read")
 

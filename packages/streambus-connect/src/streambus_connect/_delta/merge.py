@@ -57,7 +57,7 @@ def _key_field(field: Any, rules: Rules) -> Any:
         return field.with_type(pa.string()) if is_time else field
     if field.type == pa.string() != stored.type and not pa.types.is_integer(stored.type):
         problem = f"cannot change the key column {field.name} to text"
-        raise ConfigError("columns", f"{problem}; remove the entry, or rewrite the table")
+        raise ConfigError("columns", problem, remedy="remove the entry, or rewrite the table")
     return field
 
 

@@ -55,7 +55,7 @@ class DeltaSink(LakeSink, TableSink):
         super().__init__(settings, context)
         if "{topic}" not in settings.path and (context.topics[1:] or "*" in context.topics[0]):
             path = settings.path.rstrip("/") + "/{topic}"
-            raise ConfigError("path", f'needs a table for each topic; set path = "{path}"')
+            raise ConfigError("path", "needs a table for each topic", remedy=f'set path = "{path}"')
         self._tables: dict[str, Table] = {}
         self._periods: dict[str, int] = {}
         self.follows_migrations = settings.follow_migrations

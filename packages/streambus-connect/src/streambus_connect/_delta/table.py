@@ -67,7 +67,9 @@ class Table:
         self, store: Folder | Bucket, sink: str, partition_by: tuple[str, ...] = ()
     ) -> None:
         if {"%", "\\"}.intersection(str(store.root)):
-            raise ConfigError("path", "has % or \\, which the library misreads; use another folder")
+            raise ConfigError(
+                "path", "has % or \\, which the library misreads", remedy="use another folder"
+            )
         self.store = store
         self._sink, self._partition_by = sink, list(partition_by)
         self._transactions = Transactions(store)
@@ -124,16 +126,16 @@ class Table:
         if self._delta is not None:
             if self._partition_by not in ([], found := self._delta.metadata().partition_columns):
                 problem = f"differs from the table, which is partitioned by {found}"
-                raise ConfigError("partition_by", f"{problem}; remove it, or rewrite the table")
+                raise ConfigError("partition_by", problem, remedy="remove it, or rewrite the table")
         elif is_complete and self._partition_by:
             usable = {x.name for x in schema if not x.type.num_fields and x.type != pa.binary()}
             for name in set(self._partition_by) - usable:
                 problem = f"has {name!r}, which is absent, nested or binary"
                 raise ConfigError(
-                    "partition_by", f"{problem}; correct it, or declare it in columns"
+                    "partition_by", problem, remedy="correct it, or declare it in columns"
                 )
             if len(schema) <= len(self._partition_by):
-                raise ConfigError("partition_by", "has every column; remove one")
+                raise ConfigError("partition_by", "has every column", remedy="remove one")
 
     def write(self, rows: Any, effects: list[Effect], positions: Positions) -> list[Effect]:
         """Commit rows and positions, or raise `CommitFailedError` if the snapshot is outdated.

@@ -137,7 +137,9 @@ def with_declared(
             new = _with_encoding(old, new)
             if is_rewritable and old.type != new.type and mark_of(new) is None:
                 problem = f"differs from the table, where {dotted(at)} is {old.type}"
-                raise ConfigError("columns", f"{problem}; remove the entry, or rewrite the table")
+                raise ConfigError(
+                    "columns", problem, remedy="remove the entry, or rewrite the table"
+                )
             rounds = mark_of(old) == Mark.INTEGRAL and new.type == pa.float64()
             if not is_rewritable and (rounds or not is_readable_as(old.type, new.type)):
                 name = next_name(source, fields)

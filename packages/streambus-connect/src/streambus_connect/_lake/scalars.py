@@ -104,7 +104,7 @@ def declared_field(name: str, kind: str) -> Any:
     if kind not in _TYPES:
         others = "timestamp(s|ms|us|ns), text, json, or decimal(P,S) with up to 38 digits"
         choices = f"{', '.join(_TYPES)}, {others}"
-        raise ConfigError("columns", f"has the type {kind!r}; use {choices}")
+        raise ConfigError("columns", f"has the type {kind!r}", remedy=f"use {choices}")
     return pa.field(name, _TYPES[kind])
 
 

@@ -33,22 +33,22 @@ class LakeSettings:
         if re.search(r"^$|^\w+:/|://", self.path) and not _URL.fullmatch(self.path):
             raise ConfigError("path", "must be a folder, or s3://, gs:// or az://BUCKET/PREFIX")
         if self.path.startswith("$"):
-            raise ConfigError("path", "starts with $; write a variable as ${VARIABLE}")
+            raise ConfigError("path", "starts with $", remedy="write a variable as ${VARIABLE}")
         if re.search(r"[{}\0]", self.path.replace("{topic}", "")):
-            raise ConfigError("path", "has an unknown placeholder; use {topic}")
+            raise ConfigError("path", "has an unknown placeholder", remedy="use {topic}")
         try:
             parse_options(self.storage_options)
         except InputError as error:
             raise ConfigError(f"storage_options.{error.argument}", error.problem) from None
         if len(set(map(str.lower, self.columns))) < len(self.columns):
-            raise ConfigError("columns", "has names that differ only by case; remove one")
+            raise ConfigError("columns", "has names that differ only by case", remedy="remove one")
         for name, kind in self.columns.items():
             declared_field(name, kind)
         if self.text_column is not None:
             if not re.fullmatch(r"[^\W_]\w*", self.text_column):
                 raise ConfigError("text_column", 'must be a simple name, such as "line"')
             if self.unwrap:
-                raise ConfigError("text_column", "excludes unwrap; remove one")
+                raise ConfigError("text_column", "excludes unwrap", remedy="remove one")
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -73,7 +73,7 @@ class FilesSettings(LakeSettings):
             "text_column": self.format == "lines" and self.text_column,
         }
         for key in filter(unsupported.get, unsupported):
-            raise ConfigError(key, f"does not suit the format {self.format}; remove it")
+            raise ConfigError(key, f"does not suit the format {self.format}", remedy="remove it")
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -95,4 +95,4 @@ class DeltaSettings(LakeSettings):
             else ("key", "exclusive", "follow_migrations")
         ):
             if getattr(self, key):
-                raise ConfigError(key, f"does not suit the mode {self.mode}; remove it")
+                raise ConfigError(key, f"does not suit the mode {self.mode}", remedy="remove it")

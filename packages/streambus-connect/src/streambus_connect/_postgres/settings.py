@@ -73,14 +73,18 @@ class PostgresSettings:
         try:
             conninfo_to_dict(self.url)
         except ProgrammingError:  # its message can quote the password
-            raise ConfigError("url", "is invalid; use postgresql://USER@HOST/DATABASE") from None
+            raise ConfigError(
+                "url", "is invalid", remedy="use postgresql://USER@HOST/DATABASE"
+            ) from None
         if not self.tables and not self.outbox:
-            raise ConfigError("tables", 'is missing; add it, as in tables = ["public.orders"]')
+            raise ConfigError(
+                "tables", "is missing", remedy='add it, as in tables = ["public.orders"]'
+            )
         for key in ("tables", "exclude_tables", "columns", "exclude_columns", "key_columns"):
             form = "schema.table.column" if "columns" in key else "schema.table"
             for each in getattr(self, key):
                 if not each.startswith(("re:", "*")) and each.count(".") < form.count("."):
-                    raise ConfigError(key, f"has the entry {each!r}; write it as {form}")
+                    raise ConfigError(key, f"has the entry {each!r}", remedy=f"write it as {form}")
                 try:
                     matches("", each)
                 except re.error as error:
@@ -95,7 +99,7 @@ class PostgresSettings:
             raise ConfigError("unwrap", "must be true for unwrap_fields and unwrap_deletes")
         for each in self.unwrap_fields:
             if not re.fullmatch(_UNWRAP_FIELD, each):
-                raise ConfigError("unwrap_fields", f"has {each!r}; use {_UNWRAP_FIELD}")
+                raise ConfigError("unwrap_fields", f"has {each!r}", remedy=f"use {_UNWRAP_FIELD}")
 
     def is_outbox(self, table: str) -> bool:
         """Whether ``schema.table`` is an outbox."""

@@ -91,8 +91,8 @@ class Slot:
         """Read the slot's state; None if it does not exist."""
         found = self._connection.select(_State, _STATE, self.name)
         if found and not found[0].is_suitable:
-            problem = f"{self.name} has another database, plugin or mode; choose another name"
-            raise ConfigError("slot", problem)
+            problem = f"{self.name} has another database, plugin or mode"
+            raise ConfigError("slot", problem, remedy="choose another name")
         return found[0] if found else None
 
     def released(self, error: type[OutageError | FatalError] = OutageError) -> _State | None:

@@ -199,7 +199,7 @@ class PostgresSource(TableSource):
         except StartError as error:
             yield PositionFinding(error.problem, error.remedy)
         except ConfigError as error:
-            yield Finding(str(error), f"correct {error.key}")
+            yield Finding(str(error), error.remedy or f"correct {error.key}")
 
     def topics(self) -> Iterator[str]:
         for name in self._publication.tables:
@@ -226,7 +226,9 @@ class PostgresSource(TableSource):
         _require((*self._publication.findings(), *self._column_findings()))
         for pattern in request.tables:
             if not any(matches(each, pattern) for each in self._publication.tables):
-                raise ConfigError(pattern, "is not a table of this source; use schema.table")
+                raise ConfigError(
+                    pattern, "is not a table of this source", remedy="use schema.table"
+                )
         if request.action == "latest":
             self._slot.drop()
             return msgspec.to_builtins(self._start(snapshot=False))

@@ -202,7 +202,7 @@ class _Attempt:
             initial_offset = self._options.initial_offset(*where)
             if where in keys and where not in begun and initial_offset not in (None, offset):
                 problem = f"differs from the group's offset {offset} in {where}"
-                raise ConfigError("initial_position", f"{problem}; remove it, or use `reset`")
+                raise ConfigError("initial_position", problem, remedy="remove it, or use `reset`")
         new = [where for where in keys if where not in offsets]
         if lost := [where for where in new if where in begun]:
             raise gap_error(

@@ -58,13 +58,17 @@ class SqlSettings:
         try:
             conninfo_to_dict(self.url)
         except ProgrammingError:  # its message can quote the password
-            raise ConfigError("url", "is invalid; use postgresql://USER@HOST/DATABASE") from None
+            raise ConfigError(
+                "url", "is invalid", remedy="use postgresql://USER@HOST/DATABASE"
+            ) from None
         is_copy = self.mode == "cdc" and self.deletes and not self.triggers
         for name in ("exclusive", "follow_migrations"):
             if getattr(self, name) and not is_copy:
                 raise ConfigError(name, 'needs mode = "cdc", with deletes and without triggers')
         if self.follow_migrations and (self.key or self.add_columns):
-            raise ConfigError("follow_migrations", "replaces key and add_columns; remove those")
+            raise ConfigError(
+                "follow_migrations", "replaces key and add_columns", remedy="remove those"
+            )
         table_name("table", self.table)
         table_name("offsets_table", self.offsets_table)
         for topic, template in self.tables.items():

@@ -109,7 +109,7 @@ def decode_position(position: Json | None) -> TailPosition:
         decoded = msgspec.convert(position or {}, TailPosition)
     except msgspec.ValidationError as error:
         remedy = "correct initial_position, or rename the connector"
-        raise ConfigError("the position", f"is invalid for tail: {error}; {remedy}") from error
+        raise ConfigError("the position", f"is invalid for tail: {error}", remedy=remedy) from error
     for each in decoded.files:
         each.name = os.fsdecode(unquote_to_bytes(each.name))
         each.path = os.fsdecode(unquote_to_bytes(each.path)) or each.name

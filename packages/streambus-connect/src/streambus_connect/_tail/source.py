@@ -66,9 +66,11 @@ class TailSettings:
             if (text := getattr(self, key := f"multiline_{marks}")) is None:
                 continue
             if rule:
-                raise ConfigError(key, f"excludes multiline_{rule.marks}; remove one")
+                raise ConfigError(key, f"excludes multiline_{rule.marks}", remedy="remove one")
             if re.search(r"\[:[a-z]+:\]", text):  # Python would take it for a set of letters
-                raise ConfigError(key, r"has a POSIX class; use Python's syntax, such as \s or \d")
+                raise ConfigError(
+                    key, "has a POSIX class", remedy=r"use Python's syntax, such as \s or \d"
+                )
             try:
                 pattern = re.compile(text)
             except re.error as error:
@@ -177,7 +179,9 @@ class TailSource(Source):
             )
         file = next((each for each in self._tracker.files if each.cursor.path == str(path)), None)
         if file is None:
-            raise ConfigError("initial_position", f"names {path}; add it to paths, and allow reads")
+            raise ConfigError(
+                "initial_position", f"names {path}", remedy="add it to paths, and allow reads"
+            )
         # FileStreamSource counts characters, but each of its restarts takes that count as bytes.
         # So the count as bytes can repeat lines, and as characters it could skip some.
         end, line = _line_at_characters(path, offset.position)
