@@ -79,6 +79,16 @@ def test_running_source_notices_a_dropped_publication(shop, monkeypatch):
         shop.read()
 
 
+def test_stream_that_ends_at_a_dropped_publication_delivers_the_earlier_changes(shop):
+    shop.sql(TABLE)
+    shop.open().drain()
+    shop.stop()
+    shop.sql("insert into t values (1)", *GAPS["dropped or replaced"], "insert into t values (2)")
+    if shop.reset("snapshot").open().position["restarts"]:  # version 18 skips the change instead
+        wait_until(lambda: not shop.sql("select 1 from pg_replication_slots where active"))
+    assert ids(shop.take(1) + shop.drain()) == [1, 1, 2]
+
+
 def test_foreign_positions_are_refused(shop):
     shop.sql(TABLE)
     shop.open().drain()

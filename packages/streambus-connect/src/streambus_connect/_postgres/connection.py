@@ -238,7 +238,9 @@ class Connection:
         return messages, False
 
     def reply(self, message: bytes) -> None:
-        """Send a message in a replication stream."""
+        """Send a message in a replication stream, unless `receive` has yet to report its end."""
+        if self._has_copy_ended:
+            return
         with _outages():
             self._libpq.put_copy_data(message)
             self._libpq.flush()
