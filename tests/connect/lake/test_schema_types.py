@@ -8,9 +8,10 @@ from typing import Annotated
 
 import fastavro
 import msgspec
+import pydantic
 import pytest
 
-from streambus_client import Topic
+from streambus_client import Json, Topic
 from streambus_connect._lake.evolution import FIELDS_MAX, walk
 from streambus_connect._lake.schema_types import Avro
 from streambus_connect.errors import ConfigError, InvalidRecordError
@@ -130,6 +131,25 @@ def test_bytes_of_a_hotfix_under_a_widened_schema_stay_binary(pipeline, tmp_path
         pipeline.producer.send(Topic("t", value=model), model(number, b"abcd"))
     (lake := Lake(tmp_path, "parquet", pipeline.admin)).write(*pipeline.values("t", 3))
     assert column(lake, "data") == [b"abcd"] * 3
+
+
+def test_union_of_classes_types_new_columns_and_keeps_stored_ones(pipeline, tmp_path):
+    row = {"id": 1, "data": b"abcd", "old": b"abcd", "at": NOON}
+    blob = pydantic.create_model("Blob", **{x: (type(y), ...) for x, y in row.items()})
+    other = pydantic.create_model("Other", id=(int, ...))
+    pipeline.admin.create_topic("t")
+    pipeline.producer.send(Topic("t", value=Json(other | blob)), blob(**row))
+    more = {"id": 2, "local": LOCAL, "price": Decimal("9.5"), "ratio": float("inf")}
+    fields = {"data": "bytes", "old": "bytes", "price": money(3, 1), "ratio": "double"}
+    fields["local"] = logical("long", "local-timestamp-micros")
+    schema, data = [record("A", id="int"), record("B", id="int", **fields)], io.BytesIO()
+    fastavro.schemaless_writer(data, schema, ("B", row | more))
+    payload = register(pipeline.admin, "u", json.dumps(schema)) + data.getvalue()
+    row["old"] = "abcd"
+    for lake in lakes(tmp_path, pipeline.admin):
+        lake.write({"id": 0, "old": "x"})
+        lake.write(*pipeline.values("t", 1), payload)
+        assert read(lake)[1:] == [dict.fromkeys(more) | row, row | more | {"at": None}]
 
 
 def change(number, day):

@@ -116,6 +116,31 @@ def test_bytes_of_a_hotfix_under_a_widened_schema_are_not_taken_for_base64(pipel
     assert [row[0] for row in target.rows()] == [b"abcd"] * 3
 
 
+@pytest.mark.parametrize("codec", [Json, Avro])
+def test_values_under_a_union_fit_typed_columns_and_keep_their_text(pipeline, target, codec):
+    row = {"a": b"abcd", "b": "é".encode(), "text": b"abcd"}
+    row["at"] = dt.datetime(2026, 1, 2, tzinfo=dt.UTC)
+    blob = pydantic.create_model("Blob", **{x: (type(y), ...) for x, y in row.items()})
+    other = pydantic.create_model("Other", n=(int, ...))
+    pipeline.admin.create_topic("t")
+    pipeline.producer.send(Topic("t", value=codec(other | blob)), blob(**row))
+    target.open("a bytea, b bytea, text text, at timestamptz", pipeline.admin)
+    target.write(*pipeline.values("t", 1))
+    assert target.rows() == [tuple((row | {"text": "abcd"}).values())]
+
+
+def test_avro_time_under_a_union_has_the_unit_of_its_branch(pipeline, target):
+    def record(unit):
+        kind = {"type": "long", "logicalType": f"local-timestamp-{unit}"}
+        return {"type": "record", "name": unit, "fields": [{"name": x, "type": kind} for x in "ab"]}
+
+    body = {"schema": json.dumps([record("millis"), record("micros")])}
+    found = pipeline.admin.schema_registry("POST", "/subjects/s/versions", body)
+    target.open('a timestamp, b bigint, "@type" text', pipeline.admin)
+    target.write(found["id"].to_bytes(5) + b"\2\2\2")
+    assert target.rows() == [(dt.datetime.fromisoformat("1970-01-01T00:00:00.000001"), 1, "micros")]
+
+
 @dataclass
 class Visit:
     id: UUID

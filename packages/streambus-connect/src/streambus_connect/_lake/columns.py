@@ -47,8 +47,10 @@ from streambus_connect._lake.scalars import (
     moved,
     scalar_array,
     source_of,
+    without_raw,
 )
 from streambus_connect._rows.changes import Row, to_json
+from streambus_connect._rows.raw import RAW
 from streambus_connect._rows.reader import MALFORMED
 
 if TYPE_CHECKING:
@@ -140,6 +142,8 @@ class Converter:
     def array(self, values: list[Any], kind: Any, path: FieldPath, *, widens: bool = False) -> Any:
         """Build an array of the type ``kind``, extended by the values' new fields."""
         classes: set[type] = set(map(type, values)) - {NoneType}
+        if not classes.isdisjoint(RAW):
+            return self.array(without_raw(values, kind), kind, path, widens=widens)
         if not classes:
             return self._nulls(len(values), kind)
         self.reserve(len(values))

@@ -18,6 +18,7 @@ import pyarrow as pa
 
 from streambus_client.inputs.numbers import DOUBLE_DIGITS, prints_as
 from streambus_connect._rows.changes import to_json
+from streambus_connect._rows.raw import RawText, RawTime, plain
 from streambus_connect._rows.reader import exact_doubles
 from streambus_connect.errors import ConfigError
 
@@ -111,11 +112,18 @@ def declared_field(name: str, kind: str) -> Any:
 def encoded(values: list[Any], field: Any) -> list[Any]:
     """Convert values to text, if the field's type asks for that."""
     if (mark := mark_of(field)) in (Mark.JSON, Mark.TEXT):
-        kept = (NoneType, str) if mark == Mark.TEXT else (NoneType,)
+        kept = (NoneType, str, RawText) if mark == Mark.TEXT else (NoneType,)
         return [each if type(each) in kept else to_json(each).decode() for each in values]
     if unit := (field.metadata or {}).get(_UNIT_KEY):
-        return [_instant(_MICROSECOND_DIGITS[unit], each) for each in values]
+        return [_instant(_MICROSECOND_DIGITS[unit], plain(each)) for each in values]
     return values
+
+
+def without_raw(values: list[Any], kind: Any) -> list[Any]:
+    """Give raw values the form that a column of this type needs."""
+    is_decoded = pa.types.is_binary(kind) or pa.types.is_floating(kind)
+    own = (RawText,) if is_decoded else (RawTime,) if pa.types.is_temporal(kind) else ()
+    return [each.standard if type(each) in own else plain(each) for each in values]
 
 
 def _instant(digits: int, value: Any) -> Any:

@@ -15,7 +15,7 @@ import pyarrow as pa
 
 from streambus_connect._lake.evolution import DEPTH_MAX, FIELDS_MAX, innermost
 from streambus_connect._lake.scalars import Mark, declared_field, from_schema, marked
-from streambus_connect._rows.schemas import distinct_branches
+from streambus_connect._rows.schemas import distinct_branches, resolved
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
@@ -106,6 +106,22 @@ class _Translator(ABC):
         fields = [self._field(name, kind) for name, kind in kinds.items() if kind is not None]
         return pa.struct(fields) if fields else None
 
+    def _row_union(self, branches: list[Any]) -> Any:
+        """The columns of all classes of a topic. Inference types those on which they disagree."""
+        found: dict[str, list[Any]] = {}
+        for kind in map(self.type_of, branches):
+            if not isinstance(kind, pa.StructType):
+                continue
+            for each in kind:
+                found.setdefault(each.name.lower(), []).append(each)
+        fields = []
+        for first, *others in found.values():
+            if all(first.equals(each, check_metadata=True) for each in others):
+                fields.append(first)
+            elif any(each.type == pa.binary() for each in (first, *others)):
+                fields.append(declared_field(first.name, "text"))  # never decoded as base64
+        return pa.struct(fields) if fields else None
+
     def _field(self, name: str, kind: Any) -> Any:
         if kind is _JSON:
             return declared_field(name, "json")
@@ -142,6 +158,8 @@ class Avro(_Translator):
         match schema:
             case list():
                 branches = [each for each in schema if each["type"] != "null"]
+                if len(branches) > 1 and not self._parents:
+                    return self._row_union(branches)
                 return self.type_of(branches[0]) if len(branches) == 1 else _JSON
             case {"logicalType": "decimal", "precision": int(precision)}:
                 return _decimal(precision, schema.get("scale", 0))
@@ -185,9 +203,8 @@ class JsonSchema(_Translator):
     def type_of(self, schema: Any) -> Any:
         """The type of a schema's values."""
         match schema:
-            case {"$ref": str(pointer)} if pointer.partition("/")[0] == "#":
-                steps = pointer.split("/")[1:]
-                return self.type_of(reduce(lambda at, step: at.get(step, {}), steps, self._root))
+            case {"$ref": _} if (target := resolved(self._root, schema)) is not schema:
+                return self.type_of(target)
             case {"type": [*names]}:
                 return self._union([schema | {"type": each} for each in names])
             case {"properties": dict(members)} if members:
@@ -202,7 +219,7 @@ class JsonSchema(_Translator):
         return None
 
     def _string(self, schema: Any) -> Any:
-        if schema.get("contentEncoding") == "base64":
+        if schema.get("contentEncoding") == "base64" or schema.get("format") == "binary":
             return pa.binary()
         return _FORMATS.get(schema.get("format"), pa.string())
 
@@ -210,6 +227,8 @@ class JsonSchema(_Translator):
         branches = distinct_branches(branches)
         if len(branches) == 1:
             return self.type_of(branches[0])
+        if not self._parents:
+            return self._row_union(branches)
         names = {str(each.get("type")) for each in branches}
         if "string" in names and names <= {"string", "number", "integer"}:
             return pa.string()  # Pydantic's decimals; a number widens the column to text

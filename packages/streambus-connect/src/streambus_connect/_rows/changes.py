@@ -9,6 +9,7 @@ from uuid import UUID
 
 import msgspec
 
+from streambus_connect._rows.raw import RawText, encode_raw
 from streambus_connect.errors import InvalidRecordError
 
 if TYPE_CHECKING:
@@ -21,7 +22,7 @@ Origin: TypeAlias = tuple[str, int, int]
 SEQUENCE_HEADER = "streambus.sequence"
 """Orders rows that have no envelope: a number, and optionally an envelope's two times."""
 
-to_json = msgspec.json.Encoder(decimal_format="number").encode
+to_json = msgspec.json.Encoder(decimal_format="number", enc_hook=encode_raw).encode
 
 _TEXT = "__debezium_unavailable_value"
 _BYTES = _TEXT.encode()
@@ -83,7 +84,7 @@ def placeholders(row: Row) -> list[str]:
         kind = type(value)
         if (
             len(value) in _TEXT_LENGTHS and value in _TEXT_FORMS  # a long text is slow to hash
-            if kind is str
+            if kind is str or kind is RawText
             else (kind is list or kind is dict) and value in _OTHER_FORMS
         ):
             return [name for name, each in row.items() if each in (*_TEXT_FORMS, *_OTHER_FORMS)]

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 from base64 import b64decode, b64encode
 from collections.abc import Callable
+from contextlib import suppress
 from datetime import date
 from decimal import Decimal
-from functools import partial
+from functools import partial, reduce
 from typing import Any, TypeAlias
 
-from streambus_connect._rows.changes import Row, placeholders
+from streambus_connect._rows.changes import Row, placeholders, to_json
+from streambus_connect._rows.raw import with_standard
 
 Convert: TypeAlias = Callable[[Any], Any]
 
@@ -113,19 +115,81 @@ def distinct_branches(branches: list[Any]) -> list[Any]:
     return found
 
 
+def resolved(root: Any, schema: Any) -> Any:
+    """Follow a JSON Schema's reference within its document. An unknown target allows any value."""
+    match schema:
+        case {"$ref": str(pointer)} if pointer.partition("/")[0] == "#":
+            steps = pointer.split("/")[1:]
+            return reduce(lambda at, x: at.get(x, {}) if type(at) is dict else {}, steps, root)
+    return schema
+
+
+def _is_instance(schema: Any, row: Row) -> bool:
+    """Whether an object has the field names and tags of a class."""
+    fields = schema.get("properties", {})
+    is_open = schema.get("additionalProperties") is not False or "patternProperties" in schema
+    tags = {x: y["const"] for x, y in fields.items() if type(y) is dict and "const" in y}
+    return (
+        row.keys() >= set(schema.get("required", ()))
+        and (is_open or row.keys() <= fields.keys())
+        and all(row.get(name, tag) == tag for name, tag in tags.items())
+    )
+
+
+def _with_bytes(root: Any, schema: Any, value: Any) -> Any:
+    """Give the bytes at all levels of a JSON value their standard form."""
+    if type(schema) is not dict:
+        return value
+    inner = partial(_with_bytes, root)
+    if (target := resolved(root, schema)) is not schema:
+        value = inner(target, value)
+    for keyword in ("anyOf", "oneOf", "allOf"):
+        for each in schema.get(keyword, ()):
+            value = inner(each, value)
+    if type(value) is str and schema.get("format") == "binary":
+        return with_standard(value, b64encode(value.encode()).decode())
+    if type(value) is list:
+        first = dict(enumerate(schema.get("prefixItems", ())))
+        return [inner(first.get(at, schema.get("items")), each) for at, each in enumerate(value)]
+    if type(value) is dict and _is_instance(schema, value):
+        fields, other = schema.get("properties", {}), schema.get("additionalProperties")
+        return {key: inner(fields.get(key, other), each) for key, each in value.items()}
+    return value
+
+
 def json_converter(schema: Any) -> Convert | None:
     """Compile a JSON Schema. Pydantic writes bytes as text, which could be mistaken for base64."""
+    if b'"format":"binary"' not in to_json(schema):
+        return None
+    convert = _base64_converter(schema) or (lambda value: value)
+    return lambda value: convert(_with_bytes(schema, schema, value))
+
+
+def _base64_converter(schema: Any) -> Convert | None:
+    """Convert the bytes outside unions and references, which are base64 in any column."""
     match schema:
         case {"format": "binary"}:
             return lambda text: b64encode(text.encode()).decode()
         case {"anyOf": list(branches)} if len(distinct := distinct_branches(branches)) == 1:
-            return partial(each_item, item) if (item := json_converter(distinct[0])) else None
+            return partial(each_item, item) if (item := _base64_converter(distinct[0])) else None
         case {"type": "array", "items": inner}:
-            return partial(each_item, item) if (item := json_converter(inner)) else None
+            return partial(each_item, item) if (item := _base64_converter(inner)) else None
         case {"type": "object", "properties": dict(found)}:
-            fields = {name: it for name, each in found.items() if (it := json_converter(each))}
+            fields = {name: it for name, each in found.items() if (it := _base64_converter(each))}
             return partial(_struct, fields) if fields else None
     return None
+
+
+def _avro_union(branches: list[Convert], named: dict[str, Convert], value: Any) -> Any:
+    """The registry names a value's branch only if another branch would accept the value too."""
+    fields = value
+    name = value.get("@type") if type(value) is dict else None
+    if type(name) is str and (branch := named.get(name) or named.get(f".{name}")):
+        branches, fields = [branch], {x: y for x, y in value.items() if x != "@type"}
+    for convert in branches:
+        with suppress(ValueError, LookupError, TypeError, AttributeError):  # another branch's value
+            value = with_standard(value, convert(fields))
+    return value
 
 
 def avro_converter(schema: Any, named: dict[str, Convert], namespace: str = "") -> Convert:
@@ -135,7 +199,9 @@ def avro_converter(schema: Any, named: dict[str, Convert], namespace: str = "") 
     """
     if isinstance(schema, list):
         branches = [avro_converter(each, named, namespace) for each in schema if each != "null"]
-        return branches[0] if len(branches) == 1 else lambda value: value
+        if len(branches) > 1:
+            return partial(_avro_union, branches, named)
+        return branches[0] if branches else lambda value: value
     schema = schema if isinstance(schema, dict) else {"type": schema}
     kind, name = schema["type"], schema.get("name", schema["type"])
     name = name if "." in name else f"{schema.get('namespace', namespace)}.{name}"
@@ -153,6 +219,10 @@ def avro_converter(schema: Any, named: dict[str, Convert], namespace: str = "") 
             return b64encode(value.encode("latin-1")).decode()
         if kind == "array":
             return list(map(item, value))
+        if (kind == "record" and value.keys() != fields.keys()) or (
+            kind == "enum" and value not in schema["symbols"]
+        ):
+            raise ValueError(f"the value is not a {name}")
         if kind in ("record", "map"):
             value = {key: fields.get(key, item)(each) for key, each in value.items()}
         elif "name" not in schema and name in named:

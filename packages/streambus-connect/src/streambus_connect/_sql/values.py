@@ -15,6 +15,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from streambus_connect._rows.changes import to_json
+from streambus_connect._rows.raw import plain, standard
 from streambus_connect._rows.reader import from_json
 from streambus_connect._sql.literals import array_items, range_bounds
 
@@ -37,6 +38,7 @@ _TIME_FORMS = {
 
 
 def _time(pattern: re.Pattern[str], form: str, value: Any) -> str:
+    value = standard(value)
     if not isinstance(value, str):
         raise ValueError(f"expected an ISO 8601 {form}; a number needs a schema that has its unit")
     if not pattern.fullmatch(value):
@@ -48,6 +50,7 @@ def _time(pattern: re.Pattern[str], form: str, value: Any) -> str:
 
 
 def _interval(value: Any) -> Any:
+    value = standard(value)
     if not isinstance(value, str) or re.search(r"^[-+\d.\s]*$|\.\d{6}0*[1-9]", value):
         raise ValueError("expected text with units, such as PT1.5S, in whole microseconds")
     if re.search(r"\d{10}\.0*[1-9]", value):  # the server reads each number as a float
@@ -88,7 +91,8 @@ def _bits(length: int, value: Any) -> Any:
         return value
     if length < 0:  # Debezium's bytes lack the number of leading zeros
         raise ValueError("expected a string of 0 and 1")
-    return format(int.from_bytes(b64decode(value, validate=True), "little"), f"0{length}b")
+    data = b64decode(standard(value), validate=True)
+    return format(int.from_bytes(data, "little"), f"0{length}b")
 
 
 def _point(value: Any) -> Any:
@@ -134,7 +138,7 @@ _CONVERTERS: dict[str, Convert] = {
     "numeric": _numeric,
     "float4": partial(_float, "<f", 6),
     "float8": partial(_float, "<d", 15),
-    "bytea": lambda value: "\\x" + b64decode(value, validate=True).hex(),
+    "bytea": lambda value: "\\x" + b64decode(standard(value), validate=True).hex(),
     "varbit": partial(_bits, -1),
     "interval": _interval,
     "point": _point,
@@ -158,14 +162,14 @@ def converter(column: Column) -> Convert | None:
 
 def wide_type(values: list[Any]) -> str:
     """A column type that holds these values, and every other value of the same JSON type."""
-    kinds = set(map(type, values))
+    kinds = {type(plain(each)) for each in values}
     types = {"boolean": (bool,), "numeric": (int, Decimal), "jsonb": (dict, list)}
     return next((name for name, held in types.items() if kinds and kinds <= {*held}), "text")
 
 
 def likely_type(values: list[Any]) -> str:
     """The column type to propose for these values. It may refuse later ones."""
-    if values and all(type(each) is int and abs(each) < 2**63 for each in values):
+    if values and all(type(plain(each)) is int and abs(each) < 2**63 for each in values):
         return "bigint"
     for name, (pattern, _) in (_TIME_FORMS | {"date": (f"{_DATE}Z?", "")}).items():
         if values and all(isinstance(each, str) and re.fullmatch(pattern, each) for each in values):
