@@ -125,7 +125,7 @@ def test_remedies_for_a_wrong_login_slot_and_position(shop):
     shop.position = None
     shop.settings |= {"url": f"{shop.url}_missing", "slot": "physical"}
     follow(shop, "check url", {"url": shop.url})
-    follow(shop, "correct slot", {"slot": "theirs"})
+    follow(shop, "choose another name", {"slot": "theirs"})
     follow(shop, "or set another slot", {"slot": "ours"})
     assert_replicates(shop)
 
