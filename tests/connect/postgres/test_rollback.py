@@ -29,7 +29,7 @@ def test_rollback_and_second_upgrade_repeat_and_reveal_nothing(copies, former, m
     copies.settings["shop"] |= {"exclude_columns": ["*.card"], "snapshot": False}
     copies.start("shop")
     task = copies.running["shop"].task
-    copies.running["shop"].wait(lambda: stored_position(task))
+    copies.running["shop"].wait(lambda: task.has_checkpoint and stored_position(task))
     copies.sql("insert into t values (1, 'hush')")
     copies.sql("alter table t alter id type int using id + 0")
     copies.running["shop"].wait(lambda: copies.states("shop") == [("public.t", "stale", "key")])
