@@ -44,6 +44,7 @@ class Untouched:
         self.before = self.look()
 
     def look(self) -> object:
+        self.cluster.barrier()  # broker 1 may not have applied the newest entry
         state = self.cluster.broker(1).node.state
         membership = self.cluster.broker(1).quorum.membership
         return dict(state.brokers), membership.voters, membership.learners, dict(state.topics)

@@ -25,7 +25,7 @@ class Line:
         targets: The address behind each proxy's address.
         carried: The bytes so far, by direction: ``up`` is towards the server, ``down`` is back.
         drops: Decides whether a piece that a client has sent is discarded.
-        edits: Returns what is delivered in place of a piece, in either direction.
+        edits: Receives the bytes of each read, in either direction, and returns those to forward.
     """
 
     def __init__(self, rtt_ms=0.0, mbit=None):
