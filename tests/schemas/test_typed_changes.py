@@ -473,12 +473,104 @@ def test_a_field_keeps_its_type_although_another_task_has_its_name(bus, kind, ol
     send(Mail=old, Sms=old, Fax=new)
 
 
-def test_a_hotfix_is_refused_if_no_avro_union_holds_both_types(bus):
-    first, second, hotfix = job(id=UUID), job(id=str), job(id=UUID, note=(str, ""))
-    for model in (first, second):
-        bus.send(Avro(model), model(id=str(UUID(int=1))))
-    with pytest.raises(IncompatibleSchemaError, match="keep the former fields"):
-        bus.send(Avro(hotfix), hotfix(id=UUID(int=1)))
+@each_codec
+@pytest.mark.parametrize("library", LIBRARIES)
+def test_a_hotfix_keeps_a_uuid_that_became_a_string(bus, kind, library):
+    first, second = order(library, UUID), order(library, str | None)
+    hotfix = make_model(library, "Order", due=list[UUID], note=(str, ""))
+    one = UUID(int=1)
+    deployments = [(first, one), (second, str(one)), (hotfix, one)]
+    deploy_twice(bus, kind, [(model, model(due=[value])) for model, value in deployments])
+    assert [each["due"] for each in read_with_confluent(bus, kind)[1:3]] == [[str(one)]] * 2
+    for model, value in deployments:
+        assert bus.values(kind(model)) == [model(due=[value])] * 6
+
+
+@pytest.mark.parametrize(
+    ("narrow", "wide", "value", "read"),
+    [("INT32", "INT64", -5, -5), ("SINT32", "SINT64", -5, -5), ("STRING", "BYTES", "a", b"a")],
+)
+def test_a_protobuf_hotfix_keeps_a_type_that_was_promoted(bus, narrow, wide, value, read):
+    def message(*kinds):
+        fields = [
+            {"name": f"f{n}", "number": n, "type": f"TYPE_{kind}", "label": "LABEL_OPTIONAL"}
+            for n, kind in enumerate(kinds, 1)
+        ]
+        file = descriptor_pb2.FileDescriptorProto(
+            name="m.proto", syntax="proto3", message_type=[{"name": "Job", "field": fields}]
+        )
+        return message_factory.GetMessages([file])["Job"]
+
+    first, second, hotfix = message(narrow), message(wide), message(narrow, "BOOL")
+    sent = first(f1=value), second(f1=read), hotfix(f1=value, f2=True)
+    deploy_twice(bus, lambda cls: cls, [(type(each), each) for each in sent])
+    assert [each.f1 for each in bus.values(second)] == [read] * 6
+    assert bus.values(hotfix)[-1] == sent[-1]
+    assert f"{wide.lower()} f1" in bus.registry.get_latest_version(bus.subject).schema.schema_str
+
+
+@each_codec
+@pytest.mark.parametrize(
+    ("narrow", "wide", "value"),
+    [(pydantic.PositiveInt, int, -1), (int, int | None, None), (Literal[1], Literal[1, 2], 2)],
+)
+def test_a_sender_of_one_task_may_loosen_a_shared_field(bus, kind, narrow, wide, value):
+    old, new = (job("M", kind=Literal["M"], to=each) for each in (narrow, wide))
+    sms = job("S", kind=Literal["S"], to=str)
+    deployments = [(old | sms, sms(kind="S", to="a")), (new, new(kind="M", to=value))]
+    sent = deploy_twice(bus, kind, deployments)
+    assert bus.values(kind(new | sms)) == sent
+    assert read_with_confluent(bus, kind) == [each.model_dump() for each in sent]
+    with pytest.raises(IncompatibleSchemaError):
+        bus.send(kind(other := job("M", kind=Literal["M"], to=UUID)), other(kind="M", to="0" * 32))
+
+
+def test_given_avro_schemas_deploy_in_any_order(bus):
+    def release(symbols, kinds, tries, *more):
+        money = {"type": "bytes", "logicalType": "decimal", "precision": 9, "scale": 2}
+        fields = [
+            {"name": "due", "type": {"type": "enum", "name": "State", "symbols": list(symbols)}},
+            {"name": "was", "type": "acme.State"},
+            {"name": "to", "type": kinds},
+            {"name": "cost", "type": money},
+            {"name": "tries", "type": "int", "default": tries},
+            *({"name": name, "type": "string", "default": ""} for name in more),
+        ]
+        schema = {"type": "record", "name": "Job", "namespace": "acme", "fields": fields}
+        return schema, {"due": symbols[0], "was": "b", "to": ("long", tries), "cost": Decimal(1)}
+
+    kinds = ["double", "long"]
+    versions = release("b", kinds, 1), release("ab", ["null", *kinds], 2)
+    for deployments in itertools.permutations([*versions, release("b", kinds, 3, "note")]):
+        sent = deploy_twice(bus, lambda schema: Avro(schema=schema), deployments)
+        expected = [each | dict.fromkeys(("to", "tries"), each["to"][1]) for each in sent]
+        for read in (read_with_apache(bus), bus.values(Avro(schema=versions[1][0]))):
+            assert [{name: each[name] for name in expected[0]} for each in read] == expected
+            assert {type(each["to"]) for each in read} == {int}
+    for schema, value in (release("x", kinds, 1), release("b", ["string", "long"], 1)):
+        with pytest.raises(IncompatibleSchemaError):
+            bus.send(Avro(schema=schema), value | {"was": value["due"]})
+
+
+@pytest.mark.parametrize("section", ["$defs", "definitions"])
+def test_given_json_schemas_deploy_in_any_order(bus, section):
+    def release(symbols, kinds, **more):
+        fields = {"due": {"$ref": f"#/{section}/State"}, "to": {"type": kinds}}
+        schema = {
+            "type": "object",
+            "properties": fields | {name: {"type": "string"} for name in more},
+            "additionalProperties": False,
+            section: {"State": {"enum": list(symbols)}},
+        }
+        return schema, {"due": symbols[0], "to": "t", **more}
+
+    versions = release("b", "string"), release("ab", ["string", "null"])
+    for deployments in itertools.permutations([*versions, release("b", "string", note="n")]):
+        sent = deploy_twice(bus, lambda schema: Json(dict, schema=schema), deployments)
+        assert read_with_confluent(bus, Json) == sent
+    for schema, value in (release("x", "string"), release("b", "integer")):
+        with pytest.raises(IncompatibleSchemaError):
+            bus.send(Json(dict, schema=schema), value)
 
 
 def test_an_avro_timestamp_in_a_key_does_not_become_a_float(bus):

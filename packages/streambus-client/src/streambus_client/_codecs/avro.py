@@ -75,10 +75,10 @@ class Avro(SchemaCodec[T]):
 
     def _compile(self, parsed: Any, written: AvroType) -> None:
         """Prepare to write with the codec's own schema or a wider one, and to read that back."""
-        from streambus_client._codecs.avro_types import unused_branches, wire_schema
+        from streambus_client._codecs.avro_types import adapt_for_writing, wire_schema
         from streambus_client._codecs.avro_writing import Writing
 
-        unused = set() if written is self._root else unused_branches(self._root, written)
+        unused = set() if written is self._root else adapt_for_writing(self._root, written)
         self._parsed, self._choices = parsed, written.choices()
         self._wire = wire_schema(written, self._choices, logical_types=False)
         self._prepare = Writing(from_model=self._type is not None, unused=unused).compile(written)

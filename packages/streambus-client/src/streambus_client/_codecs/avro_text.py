@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
@@ -28,18 +29,26 @@ def load_avro(text: str) -> Any:
 
 
 def named_avro_types(text: str) -> dict[str, Any]:
-    """The named types of a schema, and its root as ``""``. They refer to each other by name."""
+    """The named types of a schema, and its root as ``""``. All names become full names."""
     types: dict[str, Any] = {}
 
-    def visit(node: Any) -> Any:
-        node = _map_children(node, visit)
+    def visit(namespace: str, node: Any) -> Any:
+        if isinstance(node, str):
+            return node if node in _PRIMITIVE else _full_name(namespace, node)
         if not isinstance(node, dict) or node["type"] not in _NAMED:
-            return node
-        types[node["name"]] = node
-        return node["name"]
+            return _map_children(node, partial(visit, namespace))
+        node["name"] = name = _full_name(node.get("namespace", namespace), node["name"])
+        if inner := name.rpartition(".")[0]:
+            node.pop("namespace", None)
+        types[name] = _map_children(node, partial(visit, inner))
+        return name
 
-    types[""] = visit(load_avro(text))
+    types[""] = visit("", load_avro(text))
     return types
+
+
+def _full_name(namespace: str | None, name: str) -> str:
+    return f"{namespace}.{name}" if namespace and "." not in name else name
 
 
 def join_avro_types(types: dict[str, Any]) -> Any:

@@ -134,8 +134,12 @@ def parse(schema: Schema) -> tuple[Any, AvroType]:
     return parsed, build(parsed)
 
 
-def unused_branches(own: AvroType, wider: AvroType) -> set[str]:
-    """The labels of the union branches that only the wider of two schemas has."""
+def adapt_for_writing(own: AvroType, wider: AvroType) -> set[str]:
+    """Give a wider schema the codec's own defaults and logical types, which change no encoding.
+
+    Returns:
+        The labels of the union branches that only the wider schema has.
+    """
     unused, seen, pending = set(), set(), [(own, wider)]
     for ours, theirs in pending:
         known = {(each.kind, each.spec.get("name")): each for each in ours.branches}
@@ -144,6 +148,8 @@ def unused_branches(own: AvroType, wider: AvroType) -> set[str]:
                 unused.add(theirs.branch_label(index))
             elif branch not in seen:
                 seen.add(branch)
+                if branch.kind != "enum":  # a symbol is encoded as its position
+                    branch.spec, branch.logical = same.spec, same.logical
                 pending += zip(same.members, branch.members, strict=True)
                 pending += [(each, branch.fields[name]) for name, each in same.fields.items()]
     return unused

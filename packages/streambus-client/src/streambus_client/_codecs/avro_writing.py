@@ -270,7 +270,7 @@ class Writing:
         def prepare(datum: Any, source: Any) -> Any:
             candidates, failure = ranked(datum.__class__, source.__class__), None
             if type(datum) is tuple and (index := self._named_branch(node, datum)) is not None:
-                candidates, datum = [branches[index]], datum[1]
+                candidates, datum = [e for e in branches if e[0] is node.members[index]], datum[1]
             elif has_defaults and type(datum) is dict and "-type" not in datum:
                 # Prefer a branch that adds no field.
                 candidates = sorted(candidates, key=lambda each: len(each[0].fields) > len(datum))

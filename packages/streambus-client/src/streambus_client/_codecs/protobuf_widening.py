@@ -14,6 +14,15 @@ if TYPE_CHECKING:
 
     _Compare = Callable[[str, Collection[Any], Collection[Any]], object]
 
+_PROMOTIONS = {
+    "TYPE_BOOL": ("TYPE_INT32", "TYPE_INT64", "TYPE_UINT32", "TYPE_UINT64"),
+    "TYPE_INT32": ("TYPE_INT64",),
+    "TYPE_SINT32": ("TYPE_SINT64",),
+    "TYPE_STRING": ("TYPE_BYTES",),
+    "TYPE_UINT32": ("TYPE_INT64", "TYPE_UINT64"),
+}
+"""The types that read the bytes of a type as the same values."""
+
 
 def is_protobuf_subset(own: Schema, registered: Schema) -> bool:
     """Whether a registered file and its imports have all messages, fields and enum values."""
@@ -51,6 +60,34 @@ def _has_fields(own: Any, other: Any) -> bool:
     return len(pairs) == len(dict(pairs))
 
 
+def promote_protobuf(own: Schema, before: Schema, after: Schema) -> Schema:
+    """Give each field the wider type that replaced its type between two versions."""
+    file, older, newer = parse_file(own), dict(before.references), dict(after.references)
+    old, new = _fields(parse_file(before)), _fields(parse_file(after))
+    for key, field in _fields(file).items():
+        if key in old and key in new and old[key].type == field.type:
+            name_of = field.Type.Name
+            if name_of(new[key].type) in _PROMOTIONS.get(name_of(field.type), ()):
+                field.type = new[key].type
+    imports = tuple(
+        (name, promote_protobuf(each, older.get(name, each), newer.get(name, each)))
+        for name, each in own.references
+    )
+    return own._replace(text=_text(file), references=imports)
+
+
+def _fields(scope: Any, *path: str) -> dict[tuple[Any, ...], Any]:
+    """The fields of all messages, by the message's path and the field's number."""
+    found = {(*path, each.number): each for each in getattr(scope, "field", ())}
+    for message in _messages(scope):
+        found |= _fields(message, *path, message.name)
+    return found
+
+
+def _text(file: Any) -> str:
+    return base64.b64encode(file.SerializeToString()).decode()
+
+
 def merge_protobuf(own: Schema, old: Schema, compare: _Compare, place: str = "") -> Schema:
     """Add what a class's file lacks; ``compare`` receives each place with both sides' members."""
     file, other = parse_file(own), parse_file(old)
@@ -62,8 +99,7 @@ def merge_protobuf(own: Schema, old: Schema, compare: _Compare, place: str = "")
             merged = merge_protobuf(each, imports[name], compare, name)
             if not is_protobuf_subset(each, imports[name]):
                 imports[name] = merged
-    text = base64.b64encode(file.SerializeToString()).decode()
-    return own._replace(text=text, references=tuple(imports.items()))
+    return own._replace(text=_text(file), references=tuple(imports.items()))
 
 
 def _merge_types(own: Any, old: Any, place: str, compare: _Compare) -> None:

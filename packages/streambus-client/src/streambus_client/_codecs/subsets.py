@@ -22,7 +22,7 @@ _JSON_IGNORED = frozenset({
     "$comment", "$defs", "$schema", "default", "deprecated", "description", "discriminator",
     "examples", "title",
 })  # fmt: skip
-_AVRO_IGNORED = frozenset({"$comment", "default", "doc"})
+_AVRO_IGNORED = frozenset({"$comment", "aliases", "default", "doc"})
 
 
 def is_subset(own: Schema, outline: Outline, registered: Schema) -> bool:
@@ -38,7 +38,7 @@ def is_subset(own: Schema, outline: Outline, registered: Schema) -> bool:
                 return False
     if own.kind == "AVRO":
         return _has_avro_parts(named_avro_types(own.text), named_avro_types(registered.text))
-    roots = json.loads(own.text), json.loads(registered.text)
+    roots = load_json_schema(own.text), load_json_schema(registered.text)
     return _JsonSchemas(*roots).is_subset(*roots)
 
 
@@ -67,11 +67,13 @@ class _JsonSchemas:
     def __init__(self, own_root: Any, other_root: Any) -> None:
         self._own_root, self._other_root = own_root, other_root
         self._results: dict[tuple[int, int], bool] = {}
+        self._compared: list[Any] = []  # keeps the parts alive, so that their ids are not reused
 
     def is_subset(self, own: Any, other: Any) -> bool:
         if not (isinstance(own, dict) and isinstance(other, dict)):
             return bool(own == other)
         if (pair := (id(own), id(other))) not in self._results:
+            self._compared += own, other
             count = len(self._results)
             self._results[pair] = True  # assumed while a recursive type is compared
             if not self._compare(own, other):
@@ -103,6 +105,15 @@ class _JsonSchemas:
         return own == other and '"$ref"' not in json.dumps(own)
 
 
+def load_json_schema(text: str) -> Any:
+    """Parse a JSON Schema, with the ``definitions`` of older drafts as ``$defs``."""
+    root = json.loads(text)
+    if not isinstance(root, dict) or "definitions" not in root or "$defs" in root:
+        return root
+    root["$defs"] = root.pop("definitions")
+    return json.loads(json.dumps(root).replace('"$ref": "#/definitions/', '"$ref": "#/$defs/'))
+
+
 def json_keywords(schema: dict[str, Any]) -> dict[str, Any]:
     """The keywords that restrict values, with ``const`` as an ``enum``."""
     kept = {key: value for key, value in schema.items() if key not in _JSON_IGNORED}
@@ -117,5 +128,12 @@ def _branches(schema: dict[str, Any], root: dict[str, Any]) -> list[Any]:
         case [("anyOf" | "oneOf", list(branches))]:
             return branches
         case [("$ref", str(reference))]:
-            return [root.get("$defs", {}).get(reference.removeprefix("#/$defs/"))]
-    return []
+            if (name := reference.removeprefix("#/$defs/")) in root.get("$defs", {}):
+                return [root["$defs"][name]]
+    return split_types(schema)
+
+
+def split_types(schema: dict[str, Any]) -> list[Any]:
+    """One alternative for each type, if a schema has a list of types; otherwise none."""
+    types = schema.get("type")
+    return [schema | {"type": each} for each in types] if isinstance(types, list) else []

@@ -1,10 +1,12 @@
-"""Merges the schema of a class with registered versions, into one that describes them all. Pure.
+"""Builds one schema that describes a class's records and those of registered versions. Pure.
 
-After a rollback, a class may lack some parts of the newest version and add others. One rule tells
-such a hotfix from an incompatible change. A *place* is a field's type, an enum, or a list of fields
-or messages. A class *conflicts* with a version at a place if it adds a member there, and cannot
-read one of the version's members. Each conflict needs a *precedent*: a version that has this place
-without a conflict. A hotfix has one in the release that it is based on; a rename has none.
+A hotfix that is based on an older release lacks parts of the newest version, and adds its own.
+So does an incompatible change, such as a renamed field. To tell them apart, the class is compared
+with each version at every *place*: a field's type, an enum, or a list of fields or messages.
+
+The two *conflict* at a place if the class adds a member there, and also cannot read one of the
+version's members. A conflict is accepted only if another version has the same place without a
+conflict. For a hotfix, that is the release on which it is based. A rename has no such version.
 
 The caller checks the result against the subject's compatibility level.
 """
@@ -24,8 +26,8 @@ from streambus_client._codecs.avro_text import (
     named_avro_types,
 )
 from streambus_client._codecs.evolution import reads, single_values, stored_outline, with_outline
-from streambus_client._codecs.protobuf_widening import merge_protobuf
-from streambus_client._codecs.subsets import is_subset, json_keywords
+from streambus_client._codecs.protobuf_widening import merge_protobuf, promote_protobuf
+from streambus_client._codecs.subsets import is_subset, json_keywords, load_json_schema, split_types
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Sequence
@@ -35,22 +37,56 @@ if TYPE_CHECKING:
 _JSON_CHILDREN = ("items", "additionalProperties", "propertyNames")
 
 
+def follow_promotions(own: Schema, before: Schema, after: Schema) -> Schema:
+    """Change a schema's types as one version changed those of the previous one.
+
+    This covers the wider types that keep the encoding, such as ``int64`` for ``int32``. No union
+    can hold both, but the wider type describes the bytes of the narrower one.
+    """
+    if own.kind == "JSON" or not own.kind == before.kind == after.kind:
+        return own
+    if own.kind == "PROTOBUF":
+        return promote_protobuf(own, before, after)
+    types = _promote_avro_by_name(*(named_avro_types(each.text) for each in (own, before, after)))
+    return own._replace(text=json.dumps(join_avro_types(types)))
+
+
+def _promote_avro_by_name(own: Any, before: Any, after: Any) -> dict[str, Any]:
+    return {n: _promote_avro(each, before.get(n), after.get(n)) for n, each in own.items()}
+
+
+def _promote_avro(own: Any, before: Any, after: Any) -> Any:
+    nodes = own, before, after
+    if any(isinstance(each, list) for each in nodes):
+        branches = list(_promote_avro_by_name(*map(avro_branches, nodes)).values())
+        return branches if isinstance(own, list) else branches[0]
+    match nodes:
+        case {"type": "string", "logicalType": "uuid"}, {"logicalType": "uuid"}, "string":
+            return after
+        case {"fields": _}, _, _:
+            return own | {"fields": list(_promote_avro_by_name(*map(avro_fields, nodes)).values())}
+        case dict(), dict(), dict():
+            children = {key: own[key] for key in own.keys() & {"type", "items", "values"}}
+            return own | _promote_avro_by_name(children, before, after)
+    return own
+
+
 def widen(
-    own: Schema, outline: Outline, to_read: Sequence[Schema], versions: Iterable[Schema]
-) -> tuple[Schema, Outline] | None:
+    own: Schema, outline: Outline | None, to_read: Sequence[Schema], versions: Iterable[Schema]
+) -> tuple[Schema, Outline | None] | None:
     """Return the merged schema and its outline; None if the class is an incompatible change.
 
     Args:
         own: the class's schema.
-        outline: the class's outline.
+        outline: the class's outline; None if the schema is not derived from a class.
         to_read: the versions whose records a new version must read, oldest first.
-        versions: all versions, among which precedents are sought.
+        versions: all versions of the subject.
     """
     merges = {}
     for each in versions:
         if each.kind == own.kind and (own.kind == "PROTOBUF" or not each.references):
             with suppress(TypeError, AttributeError):  # the registry accepts malformed keywords
-                merges[each.text] = _Merge(own, outline, each)
+                merges[each.text] = _Merge(own, outline or {}, each)
     precedents = {place for each in merges.values() for place in each.places - each.conflicts}
     if not to_read or any(each.text not in merges for each in to_read):
         return None
@@ -59,8 +95,9 @@ def widen(
     merged = merges[to_read[-1].text]
     for each in to_read[:-1]:
         merged = _Merge(merged.schema, merged.outline, each)
-    wider = with_outline(merged.schema, merged.outline if stored_outline(to_read[-1]) else None)
-    return (wider, merged.outline) if is_subset(own, outline, wider) else None
+    meanings = None if outline is None else merged.outline
+    wider = with_outline(merged.schema, meanings if stored_outline(to_read[-1]) else None)
+    return (wider, meanings) if is_subset(own, outline or {}, wider) else None
 
 
 class _Merge:
@@ -77,6 +114,7 @@ class _Merge:
         self.places: set[str] = set()
         self.conflicts: set[str] = set()
         self._unrelated: set[str] = set()
+        self._undeclared: set[str] = set()  # the field names of classes that only the version has
         if own.kind == "PROTOBUF":
             self.schema = merge_protobuf(own, old, self._members)
         else:
@@ -106,13 +144,17 @@ class _Merge:
         """Note the field names that each side uses in another class; outlines cannot tell."""
         ours, theirs = ({(n, f) for n, e in s.items() for f in fields_of(e)} for s in (own, old))
         self._unrelated = {name for _, name in ours - theirs} & {name for _, name in theirs - ours}
+        self._undeclared = {name for cls, name in theirs if cls not in own}
 
     def _outline(self, own: Outline, old: Outline) -> Outline:
         merged = own | old
         for path in own.keys() & old.keys():
             ours, theirs = (list(single_values(each[path])) for each in (own, old))
             merged[path] = self._members(place := f"outline {path}", ours, theirs, reads)
-            if self._unrelated.intersection(re.split(r"[.\[{]", path)):
+            names = set(re.split(r"[.\[{]", path))
+            # If the class reads some of the members, an undeclared class may own the others.
+            reads_some = any(reads(a, b) for a in ours for b in theirs if b["type"] != "NoneType")
+            if names & self._unrelated or (reads_some and names & self._undeclared):
                 self.conflicts.discard(place)
         return merged
 
@@ -155,7 +197,7 @@ class _Merge:
         return own | {"type": list(branches.values()), "default": None}
 
     def _json_document(self, own_text: str, old_text: str) -> Any:
-        own, old = json.loads(own_text), json.loads(old_text)
+        own, old = load_json_schema(own_text), load_json_schema(old_text)
         if ("properties" in own) != ("properties" in old):  # one class, and a union of classes
             own, old = _as_reference(own), _as_reference(old)
         own_types, old_types = own.pop("$defs", {}), old.pop("$defs", {})
@@ -173,6 +215,7 @@ class _Merge:
             return old
         if "$ref" in own and old.get("$ref", own["$ref"]) != own["$ref"]:
             self._unrelated.clear()  # the two classes' fields are the same ones
+            self._undeclared.clear()
             return old  # JSON stores no class names, so a renamed class may still fit
         ours, theirs = _json_branches(own), _json_branches(old)
         names = self._members(place, ours, theirs, lambda a, b: _json_reads(ours[a], theirs[b]))
@@ -208,7 +251,7 @@ def _json_branches(node: Any) -> dict[str, Any]:
     """The alternatives of a schema, each named after its reference, or its type and constraints."""
     branches: dict[str, Any] = {}
     for each in (pending := [node]):
-        if inner := each.get("anyOf") or each.get("oneOf"):
+        if inner := each.get("anyOf") or each.get("oneOf") or split_types(each):
             pending += inner
             continue
         keywords = json_keywords(each)

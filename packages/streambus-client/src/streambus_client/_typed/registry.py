@@ -11,7 +11,7 @@ from streambus_client._admin.schemas import request_schemas
 from streambus_client._codecs.base import Schema, SchemaCodec
 from streambus_client._codecs.evolution import misread_fields, misread_shared_fields, with_outline
 from streambus_client._codecs.subsets import is_subset
-from streambus_client._codecs.widening import widen
+from streambus_client._codecs.widening import follow_promotions, widen
 from streambus_client._network.operations import RetryDeadline
 from streambus_client.errors import (
     ClientError,
@@ -128,25 +128,25 @@ def _superset(
     codec: SchemaCodec[Any] | None,
     deadline: float,
 ) -> Operation[tuple[dict[str, Any], Schema] | None]:
-    """Return the oldest version that describes all values of a codec's class, or of an import.
+    """Return the oldest version that describes all values of a codec, or of an import.
 
     If there is none, this registers a widened version. A key contains its schema's id, so later
     versions must not change the choice.
     """
     outline = None if codec is None else codec._class_outline()
-    if outline is None and own.kind != "PROTOBUF":  # the application chose the schema
-        return None
     path, schemas = f"{_path(subject)}/versions", []
     for number in versions:
         found = yield from _call(session, "GET", f"{path}/{number}?{_QUERY}", None, deadline)
         schemas.append((yield from _with_references(session, found, own.kind, deadline, {})))
         with _parsing(f"version {number}"):
+            if len(schemas) > 1:
+                own = follow_promotions(own, schemas[-2], schemas[-1])
             if is_subset(own, outline or {}, schemas[-1]):
                 return found, schemas[-1]
     numbers = yield from _versions_to_read(session, subject, versions, deadline)
     earlier = {number: schemas[versions.index(number)] for number in numbers}
     with _parsing("the subject's versions"):
-        widened = widen(own, outline or {}, list(earlier.values()), schemas)
+        widened = widen(own, outline, list(earlier.values()), schemas)
     if widened is None:
         return None
     wider, outline = widened
