@@ -9,7 +9,7 @@ import anyio
 import pytest
 
 from streambus_raft.errors import NotLeaderError, StoppedError, TransferError
-from tests.raft.servers import put, run_simulated, running, until
+from tests.raft.servers import put, run, run_simulated, running, until
 
 if TYPE_CHECKING:
     from streambus_raft import (
@@ -133,3 +133,23 @@ def test_a_transfer_ends_with_its_server() -> None:
                 await ended.wait()
 
     run_simulated(test)
+
+
+def test_a_heartbeat_round_waits_for_no_further_loop_iteration():
+    """On an overloaded broker, a few slow iterations let the leader's lease expire."""
+    iterations = 0
+
+    async def test():
+        nonlocal iterations
+        async with running(clock=lambda: iterations) as cluster:
+            leader = await cluster.leader()
+            await leader.propose(put("a", 1))
+            ages = {}
+            while len(ages) < 10:
+                await anyio.lowlevel.checkpoint()
+                if confirmed := leader.confirmed_at(leader.leadership.term):
+                    ages.setdefault(confirmed, iterations - confirmed)
+                iterations += 1
+            assert min(ages.values()) <= 1  # the responses arrive while the leader still sends
+
+    run(test)

@@ -252,11 +252,6 @@ class Signal:
         self._is_set = False
         self._waiter: Waiter[None] | None = None
 
-    @property
-    def is_set(self) -> bool:
-        """Whether the signal was set since the last wait."""
-        return self._is_set
-
     def set(self) -> None:
         """Wake the current or next waiting task. Call on the loop's thread."""
         if not self._is_set:

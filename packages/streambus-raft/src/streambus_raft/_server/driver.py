@@ -22,7 +22,7 @@ from streambus_raft._model.entry import ENTRY_OVERHEAD_BYTES, EntryKind
 from streambus_raft._model.envelope import decode_envelope
 from streambus_raft._model.forwarding import Forward, ForwardRefused
 from streambus_raft._model.membership import decode_membership
-from streambus_raft._model.messages import HeartbeatReply
+from streambus_raft._model.messages import Heartbeat, HeartbeatReply
 from streambus_raft._server.pending_reads import PendingRead, PendingReads
 from streambus_raft._server.proposals import Proposals, fail_waiters, resolve_waiters
 from streambus_raft._server.relay import ProposalRouter, error_factory
@@ -152,40 +152,49 @@ class Driver:
     def receive(self, messages: Sequence[PeerMessage]) -> None:
         """Receive messages from the transport.
 
-        Most heartbeat responses cause no work, and are handled here without scheduling
-        :meth:`run_once`.
+        Heartbeats and their responses are handled here, unless earlier messages wait. On a busy
+        event loop, waiting for :meth:`run_once` would use up the leader's lease.
         """
         self.catch_up_ticks()
-        if len(messages) == 1 and type(messages[0]) is HeartbeatReply and self._is_idle():
-            try:
-                self._handle_message(messages[0])
-            except Exception as exc:  # noqa: BLE001 - as in `run_once`
-                self._handle_error(exc)
-                return
-            if not self.core.has_ready():
-                return
+        if self._can_step_now() and all(type(e) in (Heartbeat, HeartbeatReply) for e in messages):
+            self._step_now(messages)
         else:
             self._inbox += messages
-        self._signal.set()
+            self._signal.set()
 
     def tick(self, now_seconds: float) -> None:
         """Advance by one tick.
 
-        A tick that causes no work is handled here without scheduling :meth:`run_once`. If the event
-        loop is running behind or a message is queued, the next turn handles the tick after the
-        messages.
+        The tick is handled here, so a heartbeat leaves at once. If a message is queued, the next
+        turn handles the tick after the messages.
         """
         self._now_seconds = now_seconds
         self._ticks_due += 1
-        if self._is_idle():
-            try:
-                self._deliver_ticks()
-            except Exception as exc:  # noqa: BLE001 - as in `run_once`
-                self._handle_error(exc)
-                return
-            if not (self._relay.has_retries or self.reading.has_queued or self.core.has_ready()):
+        if self._can_step_now():
+            self._step_now(())
+            if not (self._relay.has_retries or self.reading.has_queued):
                 return
         self._signal.set()
+
+    def _can_step_now(self) -> bool:
+        """Whether :meth:`run_once` is not running, and has no input for the core that is older."""
+        return not (self._inbox or self._persisted or self._is_processing or self._blocked_ready)
+
+    def _step_now(self, messages: Sequence[PeerMessage]) -> None:
+        """Handle messages and due ticks, and send what results; :meth:`run_once` does the rest."""
+        self._is_processing = True
+        try:
+            for message in messages:
+                self._handle_message(message)
+            if self._ticks_due:
+                self._deliver_ticks()
+            if self.core.has_ready():
+                self._signal.set()
+                self._handle_ready(self.core.ready())
+        except Exception as exc:  # noqa: BLE001 - as in `run_once`
+            self._handle_error(exc)
+        finally:
+            self._is_processing = False
 
     def quiet_ticks(self) -> int:
         """Return the number of upcoming ticks that trigger no timeout, heartbeat or write."""
@@ -196,7 +205,10 @@ class Driver:
             or self.proposals.forwarded
         ):
             return 0
-        return 0 if self.reading.pending_count else self.core.quiet_ticks()
+        # A busy loop drops late ticks unless they are quiet, which would delay heartbeats. A
+        # leader's reads need a tick only to be retried.
+        waiting = self.reading.has_retries if self.core.leads else self.reading.pending_count
+        return 0 if waiting else self.core.quiet_ticks()
 
     def advance_idle_ticks(self, now_seconds: float, count: int) -> None:
         """Advance by ``count`` ticks that cause no work; ``count`` is at most `quiet_ticks`."""
@@ -212,10 +224,6 @@ class Driver:
             self.catch_up_ticks()
             self.core.leader_gone(leader)
             self._signal.set()
-
-    def _is_idle(self) -> bool:
-        """Whether :meth:`run_once` is neither scheduled nor running."""
-        return not (self._signal.is_set or self._is_processing or self._blocked_ready)
 
     def on_persisted(self, sequence: int, failure: StorageError | None) -> None:
         """Handle a completed sync; see ``Persister``."""

@@ -41,6 +41,11 @@ class PendingReads:
         """Whether any reads have not been submitted to the core yet."""
         return bool(self._queued)
 
+    @property
+    def has_retries(self) -> bool:
+        """Whether any failed reads wait for the next tick."""
+        return bool(self._retry)
+
     def add(self, read: PendingRead) -> None:
         """Queue a read for the next batch that is submitted to the core."""
         self._queued.append(read)
