@@ -169,6 +169,35 @@ def test_records_before_the_producer_snapshot_are_not_reread(
     assert replica.producers.last_offset == 80
 
 
+@pytest.mark.parametrize("restarts", [False, True])
+@pytest.mark.parametrize("lag", [3, 25])
+def test_truncating_an_uncommitted_snapshot_replays_only_from_a_committed_one(
+    replica, lag, restarts
+):
+    """Replaying the whole log blocked the event loop until the broker was fenced."""
+
+    def reopened():
+        again = ReplicaLog(PartitionLog("t", 0, 1, TopicSettings(), leads=False), replica.store)
+        again.recover()
+        return again
+
+    replica.append_as_follower(batch_of(producer=(8, 0, 0), leader_epoch=1))
+    for offset in range(1, 200):
+        replica.append_as_follower(by_producer(offset, offset))
+        replica.log.high_watermark = max(0, offset + 1 - lag)
+        if offset % 10 == 9:
+            replica.checkpoint_if_dirty()
+        if restarts and offset == 198 - lag:
+            replica = reopened()
+    seen, end = _headers_read(replica), 200 - lag
+    replica.truncate(end)
+    assert len(seen) <= 10 + 2 * lag
+    for each in (replica, reopened()):
+        assert each.producers.epoch_of(8) == 0
+        assert each.producers.check(header_at(by_producer(end - 5, 0))).base_offset == end - 5
+        assert each.producers.check(header_at(by_producer(end, 0))) is None
+
+
 def _headers_read(replica: ReplicaLog) -> list[bytes]:
     """Note each batch that is gone through from now on, in the order of the log."""
     seen: list[bytes] = []
@@ -190,6 +219,17 @@ def test_truncation_keeps_the_producers_of_deleted_batches(replica: ReplicaLog) 
     replica.append_as_follower(first)
     follow(replica, range(1, 5), 1)
     replica.log.high_watermark = 2
+    replica.store.advance_log_start(replica.log, 2)
+    replica.truncate(3)
+    assert replica.producers.check(header_at(first)).base_offset == 0
+
+
+def test_truncation_uses_no_snapshot_from_before_the_log_start(replica):
+    replica.checkpoint()
+    replica.append_as_follower(first := by_producer(0, 0))
+    follow(replica, range(1, 5), 1)
+    replica.log.high_watermark = 2
+    replica.checkpoint()
     replica.store.advance_log_start(replica.log, 2)
     replica.truncate(3)
     assert replica.producers.check(header_at(first)).base_offset == 0

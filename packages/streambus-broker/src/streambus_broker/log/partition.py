@@ -88,6 +88,8 @@ class PartitionLog:
         producers: The producer state.
         transactions: The partition's open and aborted transactions.
         marked_offset: The offset of the last producer snapshot.
+        recent_marks: Up to two producer snapshots with their offsets, oldest first. A truncation
+            below the stored snapshot continues from one of them.
         setbacks: How often committed records were truncated, or the log was reset; its readers must
             then start again.
         compaction: The compaction state.
@@ -117,6 +119,7 @@ class PartitionLog:
     producers: ProducerStates = field(default_factory=ProducerStates, repr=False)
     transactions: PartitionTransactions = field(default_factory=PartitionTransactions, repr=False)
     marked_offset: int = 0
+    recent_marks: tuple[tuple[int, bytes], ...] = ()
     setbacks: int = 0
     compaction: CompactionState = NO_COMPACTION
     remote: RemoteLog | None = None

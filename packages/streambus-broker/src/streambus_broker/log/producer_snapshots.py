@@ -45,18 +45,34 @@ def store_mark(tree: LSMTree, log: PartitionLog) -> None:
         StorageError: The previous snapshot remains valid.
     """
     batch = WriteBatch()
-    add_mark(batch, log)
+    marks = [*log.recent_marks]
+    marks.append((log.next_offset, add_mark(batch, log)))
     tree.write(batch)
     log.marked_offset = log.next_offset
+    # Keep the newest committed snapshot, and the one that will be committed next.
+    committed = sum(offset <= log.high_watermark for offset, _ in marks)
+    log.recent_marks = tuple(marks[max(0, committed - 1) : committed + 1])
 
 
-def add_mark(batch: WriteBatch, log: PartitionLog) -> None:
-    """Add the entries of `store_mark` to a write, after which ``marked_offset`` must be set."""
+def mark_before(log: PartitionLog, end: int) -> bytes:
+    """The newest snapshot in memory from which the log can be replayed to ``end``; or no bytes."""
+    usable = [each for offset, each in log.recent_marks if log.local_start_offset <= offset <= end]
+    return usable[-1] if usable else b""
+
+
+def add_mark(batch: WriteBatch, log: PartitionLog) -> bytes:
+    """Add the entries of `store_mark` to a write, after which ``marked_offset`` must be set.
+
+    Returns:
+        The snapshot, which replaces all earlier ones.
+    """
+    log.recent_marks = ()
     producers, transactions = log.producers.encode(log.next_offset), log.transactions.encode()
-    state = [log.high_watermark, producers, transactions]
-    batch.put(state_key(log.partition_id), msgpack.packb(state))
+    state: bytes = msgpack.packb([log.high_watermark, producers, transactions])
+    batch.put(state_key(log.partition_id), state)
     if log.compaction.marks:
         batch.put(compaction_key(log.partition_id), log.compaction.encode())
+    return state
 
 
 def write_empty_snapshot(tree: LSMTree, log: PartitionLog, offset: int) -> None:
@@ -70,7 +86,7 @@ def write_empty_snapshot(tree: LSMTree, log: PartitionLog, offset: int) -> None:
     producers, transactions = ProducerStates().encode(offset), log.transactions.state_at(offset)
     state = [min(offset, log.high_watermark), producers, transactions.encode()]
     tree.put(state_key(log.partition_id), msgpack.packb(state))
-    log.marked_offset = offset
+    log.marked_offset, log.recent_marks = offset, ()
 
 
 def snapshot_at_start(offset: int, producers: bytes) -> bytes:
@@ -106,11 +122,14 @@ def load_producer_snapshot(marks: LogStateReader, log: PartitionLog) -> tuple[in
     ):  # the log lost its tail, so the snapshot is ahead of the log
         _clear_state(log)
         snapshot_offset = log.local_start_offset
+    else:
+        log.recent_marks = ((snapshot_offset, bytes(stored)),)
     log.markers = MarkerIndex(max(snapshot_offset, log.local_start_offset))
     return watermark, snapshot_offset
 
 
 def _clear_state(log: PartitionLog) -> None:
+    log.recent_marks = ()
     log.producers.clear()
     log.transactions.clear()
     log.markers = MarkerIndex(log.local_start_offset)

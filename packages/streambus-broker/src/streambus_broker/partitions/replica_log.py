@@ -28,6 +28,7 @@ from streambus_broker.log.keys import (
 from streambus_broker.log.marker_index import MarkerIndex
 from streambus_broker.log.producer_snapshots import (
     load_producer_snapshot,
+    mark_before,
     replay_producer_state,
     snapshot_at_start,
     store_mark,
@@ -265,6 +266,7 @@ class ReplicaLog:
         self.rebuild_producer_state()
         before = log.compaction
         self.producers.load_before(mark.producers)
+        log.recent_marks = ()  # they lack the mark's producers
         log.compaction = before.with_mark(mark, log.high_watermark).forgetting(forgetting_to)
         try:
             self.checkpoint()
@@ -330,11 +332,13 @@ class ReplicaLog:
         mark = LogStartState(min(log.local_start_offset, end), end, position, timestamp_ms)
         # Keep a producer snapshot from before the truncation point: it is still valid. Without it,
         # reading all earlier batches would block the event loop.
-        keeps_state, producers = log.marked_offset <= end, b""
-        if not keeps_state and mark.log_start_offset > 0:
+        keeps_state = log.marked_offset <= end
+        snapshot = b"" if keeps_state else mark_before(log, end)
+        if not (keeps_state or snapshot) and mark.log_start_offset > 0:
             self.rebuild_producer_state()
             producers = self.producers.encode_before(mark.log_start_offset)  # cannot be replayed
-        self._write_truncation(mark, new_epochs, producers, keeps_state=keeps_state)
+            snapshot = snapshot_at_start(mark.log_start_offset, producers)
+        self._write_truncation(mark, new_epochs, snapshot, keeps_state=keeps_state)
         log.truncate_to(end, position, timestamp_ms)
         self._after_truncation(end)
         return end
@@ -402,12 +406,13 @@ class ReplicaLog:
         except ValueError as exc:
             raise CorruptBatchError(str(exc)) from exc
         mark = LogStartState(offset, offset, 0, -1)
-        self._write_truncation(mark, LeaderEpochs(), producers, keeps_state=False)
+        snapshot = producers and snapshot_at_start(offset, producers)
+        self._write_truncation(mark, LeaderEpochs(), snapshot, keeps_state=False)
         self.log.reset_to(offset)
         self._after_truncation(offset)
 
     def _write_truncation(
-        self, mark: LogStartState, epochs: LeaderEpochs, producers: bytes, *, keeps_state: bool
+        self, mark: LogStartState, epochs: LeaderEpochs, snapshot: bytes, *, keeps_state: bool
     ) -> None:
         partition_id = self.log.partition_id
         batch = WriteBatch()
@@ -424,8 +429,8 @@ class ReplicaLog:
         if mark.log_start_offset == mark.next_offset:
             compaction = NO_COMPACTION._replace(clean_position=min(0, mark.end_position))
         batch.put(compaction_key(partition_id), compaction.encode())
-        if producers:
-            batch.put(state_key(partition_id), snapshot_at_start(mark.log_start_offset, producers))
+        if snapshot:
+            batch.put(state_key(partition_id), snapshot)
         elif not keeps_state:
             batch.delete(state_key(partition_id))
         deleted_to = min(self.log.deleted_to, mark.next_offset)
