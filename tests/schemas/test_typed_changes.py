@@ -552,6 +552,62 @@ def test_given_avro_schemas_deploy_in_any_order(bus):
             bus.send(Avro(schema=schema), value | {"was": value["due"]})
 
 
+def avro_enum(symbols):
+    return {"type": "enum", "name": "State", "symbols": list(symbols), "default": "b"}
+
+
+PAID, REFUNDED = ({"type": "record", "name": each, "fields": []} for each in ("Paid", "Refunded"))
+
+
+@pytest.mark.parametrize(
+    ("wide", "own", "value", "data"),
+    [
+        ([avro_enum("ab"), "string", "null"], [avro_enum("b"), "string"], "a", b"\2\2a"),
+        (["null", REFUNDED, PAID], [PAID, REFUNDED], {}, b"\4"),
+        (["bytes", "string", "null"], ["string", "bytes"], "a", b"\2\2a"),
+        (["double", "long"], "long", 1, b"\2\2"),
+    ],
+)
+def test_a_given_avro_schema_chooses_the_branch_of_a_wider_one(bus, wide, own, value, data):
+    bus.send(Avro(schema=record({"name": "x", "type": wide})), {"x": value})
+    default = "b" if avro_enum("b") == own[0] else value
+    codec = Avro(schema=record({"name": "x", "type": own, "default": default}))
+    bus.send(codec, {"x": value})
+    bus.send(codec, {})
+    assert bus.values(bytes)[1][5:] == data
+    assert read_with_apache(bus)[1:] == [{"x": value}, {"x": default}]
+
+
+@pytest.mark.parametrize(
+    ("wide", "own", "value"),
+    [(["null", "int"], "int", None), (["null", avro_enum("ab")], avro_enum("b"), "a")],
+)
+def test_a_given_avro_schema_refuses_the_values_of_a_wider_one(bus, wide, own, value):
+    bus.send(Avro(schema=record({"name": "x", "type": wide})), {"x": value})
+    with pytest.raises(EncodeError, match="does not fit"):
+        bus.send(Avro(schema=record({"name": "x", "type": own})), {"x": value})
+
+
+@pytest.mark.parametrize("draft", [4, 7])
+def test_a_json_hotfix_may_have_an_old_draft_and_its_own_id(bus, draft):
+    def send(number, members, **more):
+        schema = {
+            "$schema": f"http://json-schema.org/draft-0{draft}/schema#",
+            "$id": f"urn:job:{number}",
+            "type": "object",
+            "properties": {"x": {"enum": members}, **more},
+            "additionalProperties": False,
+        }
+        bus.send(Json(dict, schema=schema), {"x": members[0]})
+
+    send(1, [1])
+    send(2, [1, 2])
+    send(3, [1], note={"type": "string"})
+    assert read_with_confluent(bus, Json) == [{"x": 1}] * 3
+    with pytest.raises(IncompatibleSchemaError):
+        send(4, [True])
+
+
 @pytest.mark.parametrize("section", ["$defs", "definitions"])
 def test_given_json_schemas_deploy_in_any_order(bus, section):
     def release(symbols, kinds, **more):

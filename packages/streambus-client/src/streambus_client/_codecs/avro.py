@@ -78,10 +78,10 @@ class Avro(SchemaCodec[T]):
         from streambus_client._codecs.avro_types import adapt_for_writing, wire_schema
         from streambus_client._codecs.avro_writing import Writing
 
-        unused = set() if written is self._root else adapt_for_writing(self._root, written)
+        own = {} if written is self._root else adapt_for_writing(self._root, written)
         self._parsed, self._choices = parsed, written.choices()
         self._wire = wire_schema(written, self._choices, logical_types=False)
-        self._prepare = Writing(from_model=self._type is not None, unused=unused).compile(written)
+        self._prepare = Writing(from_model=self._type is not None, own=own).compile(written)
         self._read = self._reader_of(written)
 
     def _writer(self, wider: Schema) -> Avro[T]:

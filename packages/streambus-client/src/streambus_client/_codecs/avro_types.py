@@ -134,25 +134,26 @@ def parse(schema: Schema) -> tuple[Any, AvroType]:
     return parsed, build(parsed)
 
 
-def adapt_for_writing(own: AvroType, wider: AvroType) -> set[str]:
+def adapt_for_writing(own: AvroType, wider: AvroType) -> dict[AvroType, AvroType]:
     """Give a wider schema the codec's own defaults and logical types, which change no encoding.
 
     Returns:
-        The labels of the union branches that only the wider schema has.
+        The codec's own type for each type of the wider schema that has one.
     """
-    unused, seen, pending = set(), set(), [(own, wider)]
+    matches, pending = {}, [(own, wider)]
     for ours, theirs in pending:
         known = {(each.kind, each.spec.get("name")): each for each in ours.branches}
-        for index, branch in enumerate(theirs.branches):
-            if (same := known.get((branch.kind, branch.spec.get("name")))) is None:
-                unused.add(theirs.branch_label(index))
-            elif branch not in seen:
-                seen.add(branch)
+        if theirs.kind == "union":
+            matches[theirs] = ours
+        for branch in theirs.branches:
+            same = known.get((branch.kind, branch.spec.get("name")))
+            if same is not None and branch not in matches:
+                matches[branch] = same
                 if branch.kind != "enum":  # a symbol is encoded as its position
                     branch.spec, branch.logical = same.spec, same.logical
                 pending += zip(same.members, branch.members, strict=True)
                 pending += [(each, branch.fields[name]) for name, each in same.fields.items()]
-    return unused
+    return matches
 
 
 def wire_schema(root: AvroType, choices: set[AvroType], *, logical_types: bool) -> Any:

@@ -98,11 +98,12 @@ class Writing:
     Args:
         from_model: whether data are dumped models, which may hold enum members and sets. Other
             data may name a branch as fastavro does: by ``(name, value)`` or a ``"-type"`` key.
-        unused: the labels of the branches that the model lacks, which are never chosen.
+        own: the codec's own type for each type of a wider schema. It decides which values are
+            valid, what a default means, and which branch is chosen.
     """
 
-    def __init__(self, *, from_model: bool, unused: Set[str] = frozenset()) -> None:
-        self._unused = unused
+    def __init__(self, *, from_model: bool, own: Mapping[AvroType, AvroType]) -> None:
+        self._own_types = own
         self._from_model = from_model
         self._records: dict[AvroType, Prepare] = {}
 
@@ -114,8 +115,16 @@ class Writing:
         prepare = self._records.get(node) or compilers.get(node.kind, self._scalar)(node)
         return self._logical(node, prepare) if node.logical else prepare
 
+    def _own(self, node: AvroType) -> AvroType:
+        return self._own_types.get(node, node)
+
+    def _own_branches(self, node: AvroType) -> list[tuple[int, AvroType]]:
+        """The branches that the codec declares, in its order, with their indexes in the union."""
+        found = {self._own(each): (index, each) for index, each in enumerate(node.members)}
+        return [found[each] for each in self._own(node).branches]
+
     def _scalar(self, node: AvroType) -> Prepare:
-        fits = _scalar_test(node)
+        fits = _scalar_test(self._own(node))
 
         def prepare(datum: Any, _: Any) -> Any:
             if fits(datum):
@@ -163,7 +172,7 @@ class Writing:
             for name in names - filled.keys():
                 if name not in defaults:
                     raise FieldError("is missing").within(f".{name}")
-                filled[name] = node.fields[name].default(defaults[name])
+                filled[name] = self._own(node).fields[name].default(defaults[name])
             return filled
 
         def prepare(datum: Any, source: Any) -> Any:
@@ -231,8 +240,9 @@ class Writing:
         return names.index(datum[0]) if is_pair else None
 
     def _optional(self, node: AvroType) -> Prepare:
-        only = min(node.members, key=lambda each: each.kind == "null")
-        branch, label, is_nullable = self.compile(only), only.label, len(node.members) > 1
+        members = [each for _, each in self._own_branches(node)]
+        only = min(members, key=lambda each: each.kind == "null")
+        branch, label, is_nullable = self.compile(only), only.label, len(members) > 1
 
         def prepare(datum: Any, source: Any) -> Any:
             if type(datum) is tuple and self._named_branch(node, datum) is not None:
@@ -246,8 +256,7 @@ class Writing:
     def _choice(self, node: AvroType) -> Prepare:
         branches = [
             (each, node.branch_label(index), str(index), self.compile(each))
-            for index, each in enumerate(node.members)
-            if node.branch_label(index) not in self._unused
+            for index, each in self._own_branches(node)
         ]
         has_defaults = not self._from_model and any(
             "default" in field for each in node.members for field in each.spec.get("fields", ())
@@ -279,6 +288,6 @@ class Writing:
                     return label, {key: branch(datum, source)}
                 except FieldError as error:
                     failure = failure or error
-            raise failure if failure and failure.path else _mismatch(node, datum)
+            raise failure if failure and failure.path else _mismatch(self._own(node), datum)
 
         return prepare

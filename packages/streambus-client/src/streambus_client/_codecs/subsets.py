@@ -19,8 +19,8 @@ if TYPE_CHECKING:
     from streambus_client._codecs.base import Outline, Schema
 
 _JSON_IGNORED = frozenset({
-    "$comment", "$defs", "$schema", "default", "deprecated", "description", "discriminator",
-    "examples", "title",
+    "$comment", "$defs", "$id", "$schema", "default", "deprecated", "description",
+    "discriminator", "examples", "title",
 })  # fmt: skip
 _AVRO_IGNORED = frozenset({"$comment", "aliases", "default", "doc"})
 
@@ -93,7 +93,8 @@ class _JsonSchemas:
     def _allows(self, keyword: str, own: Any, other: Any) -> bool:
         match keyword, own, other:
             case "enum", list(), list():
-                return all(each in other for each in own)
+                allowed = [(each, type(each) is bool) for each in other]  # in Python, True == 1
+                return all((each, type(each) is bool) in allowed for each in own)
             case "required", _, list() | None:
                 return set(other or ()) <= set(own or ())
             case "properties", dict(), dict():

@@ -242,6 +242,8 @@ class _Merge:
                 n for e in (own, old) for n in {*e["properties"]} - {*e.get("required", ())}
             }
             merged["required"] = [name for name in names if name not in optional]
+            if not merged["required"] and "required" not in own:  # draft 4 forbids an empty list
+                del merged["required"]
         for key in old.keys() & _JSON_CHILDREN:
             merged[key] = self._json(f"{place} {key}", own.get(key), old[key])
         return merged
