@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from streambus_broker.config.topics import TopicSettings
+from streambus_broker.log.compaction import CompactionMark, encode_mark
 from streambus_broker.log.partition import PartitionLog
 from streambus_broker.log.store import LogStore
 from streambus_broker.partitions.replica_log import ReplicaLog
@@ -233,3 +234,20 @@ def test_truncation_uses_no_snapshot_from_before_the_log_start(replica):
     replica.store.advance_log_start(replica.log, 2)
     replica.truncate(3)
     assert replica.producers.check(header_at(first)).base_offset == 0
+
+
+@pytest.mark.parametrize("is_beside_log", [False, True])
+def test_truncation_uses_no_snapshot_from_before_a_compaction_mark(replica, is_beside_log):
+    """Compaction may have removed the marker of a transaction that is open in that snapshot."""
+    follow(replica, range(2), 1)
+    replica.log.high_watermark, replica.log.leader_epoch = 2, 1
+    replica.checkpoint()
+    follow(replica, range(2, 6), 1)
+    mark, producers = CompactionMark(3, 4, 4, ()), replica.producers.encode_before(4)
+    if is_beside_log:
+        replica.add_compaction_mark(mark._replace(producers=producers))
+    else:
+        replica.append(header_at(batch := encode_mark(mark, producers, 0)), batch)
+    replica.checkpoint()
+    seen = _headers_read(replica)
+    assert replica.truncate(5) == len(seen) == 5

@@ -183,3 +183,4 @@ def apply_compaction_mark(log: PartitionLog, value: bytes | memoryview) -> None:
         mark, producers = found
         log.compaction = log.compaction.with_mark(mark, log.high_watermark)
         log.producers.load(producers)
+        log.recent_marks = ()  # compaction may remove batches that a replay from them would need
