@@ -629,6 +629,17 @@ def test_given_json_schemas_deploy_in_any_order(bus, section):
             bus.send(Json(dict, schema=schema), value)
 
 
+def test_a_hotfix_is_not_written_under_another_logical_type(bus):
+    def send(unit, *kinds):
+        at = {"name": "at", "type": {"type": "long", "logicalType": f"timestamp-{unit}"}}
+        bus.send(Avro(schema=record(at, {"name": "n", "type": kinds})), {"at": MOMENT, "n": 1})
+
+    send("micros", "long", "string")
+    with pytest.raises(IncompatibleSchemaError, match="keep the former fields"):
+        send("millis", "long")
+    assert bus.registry.get_versions(bus.subject) == [1]
+
+
 def test_an_avro_timestamp_in_a_key_does_not_become_a_float(bus):
     old, new = job(at=dt.datetime), job(at=float)
     bus.producer.send(Topic(bus.name, key=Avro(old)), b"", key=old(at=MOMENT))
