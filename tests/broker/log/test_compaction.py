@@ -228,6 +228,8 @@ def test_replicas_that_clean_at_different_times_end_up_equal(seed: int) -> None:
             batch = encode_batch([b"uncommitted"], [b"k"], base_timestamp_ms=5)
             end, _ = disk.replica.append(read_batch_header(batch), batch)
             disk.replica.checkpoint()
+            if disk is not followers[0]:
+                disk.log.recent_marks = ()  # as after a restart, the whole log is replayed
             disk.replica.truncate(end)
         disk.tree.close()
         disk.open()
