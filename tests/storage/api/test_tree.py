@@ -29,6 +29,7 @@ from streambus_storage import (
     WriteStallError,
 )
 from streambus_storage._sstable.block import CODEC_LZ4, CODEC_ZSTD, compress
+from tests.support.waiting import wait_until
 
 SMALL = Options(memtable_bytes=4096, table_bytes=4096, block_bytes=256, raw_value_bytes=512)
 
@@ -447,6 +448,8 @@ def test_key_partitioner_that_raises_stops_no_worker(tmp_path: Path) -> None:
         assert tree.get(b"k") == b"v"
         assert "own bug" in str(tree.stats().background_error)
         broken[0] = False
+        # A retry that is already running may still fail, and flush() would report that.
+        wait_until(lambda: tree.stats().background_error is None, "the flush was retried")
         tree.flush()
         for _ in range(3):
             tree.put(b"k", b"w")
