@@ -162,7 +162,15 @@ def check_none_is_early(attempts, due_s):
         if each.confirmed_s and not each.succeeds
     }
     assert len(retry_s) > len(FAIL_ONCE) / 2
-    assert [one for one in attempts if one.started_s < retry_s.get((one.job, one.number), 0)] == []
+    # A killed leader may have granted a retry after a failure that it never confirmed. Its
+    # successor repeats both attempts, so an unconfirmed retry may follow the first failure.
+    first_retry_s = dict(retry_s)
+    for each in attempts:
+        if (key := (each.job, each.number + 1)) in retry_s:
+            first_retry_s[key] = min(first_retry_s[key], each.started_s + RETRY.wait_s(each.number))
+    for each in attempts:
+        earliest_s = retry_s if each.confirmed_s else first_retry_s
+        assert each.started_s >= earliest_s.get((each.job, each.number), 0), each
 
 
 def check_none_returns(attempts, workers):
