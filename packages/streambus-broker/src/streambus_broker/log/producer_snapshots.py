@@ -49,7 +49,7 @@ def store_mark(tree: LSMTree, log: PartitionLog) -> None:
     marks.append((log.next_offset, add_mark(batch, log)))
     tree.write(batch)
     log.marked_offset = log.next_offset
-    # Keep the newest committed snapshot, and the one that will be committed next.
+    # The log keeps the last snapshot at or below its high watermark, and the first one above it.
     committed = sum(offset <= log.high_watermark for offset, _ in marks)
     log.recent_marks = tuple(marks[max(0, committed - 1) : committed + 1])
 
