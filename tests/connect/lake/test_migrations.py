@@ -1,16 +1,19 @@
 """A Delta table follows the migrations of its source."""
 
+from datetime import date
 from functools import cache
 
 import pyarrow as pa
 import pytest
 from deltalake import DeltaTable, write_deltalake
+from msgspec import json
 
 from streambus_connect._rows.definitions import ColumnType, SourceColumn, TableDefinition
 from streambus_connect._rows.tables import MigrationError
+from streambus_connect._runtime.positions import positions_after
 from streambus_connect.errors import ConflictError
-from tests.connect.lake.lakes import WHERE, Lake
-from tests.connect.lake.test_delta import apply
+from tests.connect.lake.lakes import WHERE, Lake, batch
+from tests.connect.lake.test_delta import apply, envelope
 
 
 @pytest.fixture
@@ -39,6 +42,7 @@ def test_table_equals_postgres_after_each_migration(pipeline, database, tmp_path
     for statement in (
         "select",
         "alter table t add at timestamp; update t set at = now()",
+        "alter table t add day date; update t set day = now(), b = -b; alter table t drop day",
         (
             "alter table t alter a type int using a::int, alter b type bool using b > 0;"
             "alter table t rename price to cost; update t set a = a + 1"
@@ -64,6 +68,22 @@ def test_table_equals_postgres_after_each_migration(pipeline, database, tmp_path
             lambda rows=rows: copied(len(list(lake.root.glob("*/_delta_log/*.json")))) == rows
         )
     running.wait(lambda: running.status.is_healthy)
+
+
+def test_change_waits_for_the_type_of_its_new_column(lake):
+    def write():
+        sink = lake.sink()
+        stored = DeltaTable(lake.root / "t").metadata().configuration["streambus.definition"]
+        sink.definitions = {"t": json.decode(stored, type=TableDefinition)}
+        batches = [batch([envelope("c", {"id": 1, "day": "2026-01-02Z"})], keys=[{"id": 1}])]
+        sink.write(batches, {}, positions_after(batches))
+
+    migrate(lake)
+    with pytest.raises(MigrationError, match="no definition for the column day"):
+        write()
+    migrate(lake, day="date")
+    write()
+    assert lake.rows() == [{"id": 1, "day": date(2026, 1, 2)}]
 
 
 def test_values_are_discarded_only_before_a_snapshot_and_by_the_owner(lake):

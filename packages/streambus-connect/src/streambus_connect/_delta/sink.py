@@ -24,7 +24,7 @@ from streambus_connect._lake.store import outage
 from streambus_connect._lake.tables import to_tables
 from streambus_connect._plugin import Finding
 from streambus_connect._rows.absent import absent_after
-from streambus_connect._rows.tables import MigrationError, TableFacts, TableSink
+from streambus_connect._rows.tables import WAIT, MigrationError, TableFacts, TableSink
 from streambus_connect.errors import ConfigError, ConflictError, InvalidRecordError
 
 if TYPE_CHECKING:
@@ -193,6 +193,17 @@ class DeltaSink(LakeSink, TableSink):
         wanted = {each.lower() for each in set(names)} if columns else set()
         return [column for name, column in columns.items() if name in wanted]
 
+    def _check_new_columns(self, table: Table, topic: str, names: set[str]) -> None:
+        """Refuse changes that precede the definition of their new column, which gives its type."""
+        if taken := self._foreign(table, names):
+            raise _name_error(topic, taken[0], table.store.root)
+        definition = self.definitions.get(topic)
+        if definition is None or definition.fate:  # no later definition will come
+            return
+        if unknown := names.difference(definition.names, definition.former, table.schema().names):
+            problem = f"{table.store.root} has no definition for the column {min(unknown)}"
+            raise MigrationError(topic, Finding(problem, WAIT))
+
     def facts(self, topic: str) -> TableFacts:
         """Describe a topic's table."""
         with self._table(topic) as table:
@@ -237,9 +248,8 @@ class DeltaSink(LakeSink, TableSink):
             for change in self._reader.changes(chunk, envelopes=True, key=key or None)
         ]
         if self.follows_migrations and (definition := table.definition()):
-            # A change can precede the definition that has its new column.
-            if taken := self._foreign(table, (x for each in changes for x in each.row or ())):
-                raise _name_error(batches[0].topic, taken[0], table.store.root)
+            if names := {name for each in changes for name in each.row or ()}:
+                self._check_new_columns(table, batches[0].topic, names)
             # Unread changes may still have a column that the table has dropped.
             dropped = set(definition.former).difference(each.name for each in stored)
             for name, change in product(dropped, changes):

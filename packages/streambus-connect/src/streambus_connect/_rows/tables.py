@@ -17,6 +17,9 @@ if TYPE_CHECKING:
     from streambus_connect._rows.changes import Row
     from streambus_connect._rows.definitions import TableDefinition
 
+WAIT = "keep the source running, so that it publishes the table's definition"
+"""The remedy for a record that is newer than its definition."""
+
 
 class TableId(NamedTuple):
     """A source table, as an envelope's ``source`` names it."""

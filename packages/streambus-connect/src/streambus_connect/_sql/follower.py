@@ -11,7 +11,7 @@ import psycopg
 
 from streambus_client import RecordColumns
 from streambus_connect._plugin import Finding
-from streambus_connect._rows.tables import MigrationError, TableSink
+from streambus_connect._rows.tables import WAIT, MigrationError, TableSink
 from streambus_connect._sql.database import Database, Table, quoted
 from streambus_connect._sql.migration import Migration, set_not_null, unconstrained, written_part
 
@@ -22,7 +22,6 @@ if TYPE_CHECKING:
     from streambus_connect._sql.ownership import Owned, Ownership
     from streambus_connect._sql.plan import Plan
 
-WAIT = "keep the source running, so that it publishes the table's definition"
 _REMEDIES = {
     "42501": "let the sink's user own the table and the offsets table, and create in their schemas",
     "55P03": "end the transaction that locks it",

@@ -20,6 +20,7 @@ from streambus_connect._rows.changes import Row, key_of, to_json
 from streambus_connect._rows.offsets import OFFSETS_COLUMNS
 from streambus_connect._rows.reader import RowReader
 from streambus_connect._rows.tables import (
+    WAIT,
     MigrationError,
     SlowWriteError,
     TableError,
@@ -29,7 +30,7 @@ from streambus_connect._rows.tables import (
 )
 from streambus_connect._sql.check import check_names, check_offsets, check_table
 from streambus_connect._sql.database import Database, Table, quoted
-from streambus_connect._sql.follower import WAIT, Follower, key_runs, migration_errors
+from streambus_connect._sql.follower import Follower, key_runs, migration_errors
 from streambus_connect._sql.migration import Migration
 from streambus_connect._sql.ownership import Owned, Ownership, hashed_names
 from streambus_connect._sql.plan import Plan, comparable
