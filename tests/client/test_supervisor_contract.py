@@ -140,11 +140,12 @@ def test_contract(supervised):
     wait_reaped()
     wait_until(lambda: "in hang_with_the_gil" in supervised.log(), "the stack", 60)
 
-    # So does a stopped child.
+    # So does a stopped child. A native thread may get the signal, so none need be "current".
     group = supervised.next_group()
+    logged = len(supervised.log())
     group[0].suspend()
     wait_reaped()
-    wait_until(lambda: supervised.log().count("Current thread") == 2, "the stack", 60)
+    wait_until(lambda: "most recent call first" in supervised.log()[logged:], "the stack", 60)
 
     # No subprocess outlives a crash of its child, or of the supervisor.
     group = supervised.next_group()
