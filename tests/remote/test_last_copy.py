@@ -153,8 +153,9 @@ async def test_records_and_topics_that_a_recovery_lacks_are_kept_and_reported(si
     assert await findings(site) == {"tier_unexplained"}
     listed = b"".join(map(site.bucket.objects.get, site.objects("held/"))).decode().split()
     assert set(listed) == later <= site.objects()
-    await site.bucket.delete(listed)
-    await until(lambda: not site.objects("held/"))
+    await site.bucket.delete(sorted(listed))
+    await asyncio.sleep(PASSES_S)  # a list is also absent while a shorter one replaces it
+    assert not site.objects("held/")
     assert await findings(site) == set()
     await site.check()
 
