@@ -14,9 +14,13 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
     from pathlib import Path
 
+NO_RETENTION_RUN_MS = 24 * 3_600_000
+"""Many test records have timestamps in 1970. By default, a broker deletes them after a minute."""
+
 
 def config_for(path: Path, **settings: object) -> BrokerConfig:
     given: dict[str, object] = {"data_dir": str(path), "listen": "127.0.0.1:0", "http": "off"}
+    given["retention_check_ms"] = NO_RETENTION_RUN_MS
     return BrokerConfig(**(given | settings))  # type: ignore[arg-type]  # by keyword
 
 

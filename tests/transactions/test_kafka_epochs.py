@@ -33,6 +33,7 @@ from streambus_protocol.kafka.messages import (
     list_transactions,
     txn_offset_commit,
 )
+from tests.broker.conftest import NO_RETENTION_RUN_MS
 from tests.broker.raw import RawClient
 from tests.support.kafka_client import KafkaClient
 from tests.support.waiting import wait_until
@@ -106,7 +107,7 @@ class Writer:
 
 @pytest.fixture(scope="module")
 def broker() -> Iterator[EmbeddedBroker]:
-    with EmbeddedBroker(kafka=True) as running:
+    with EmbeddedBroker(kafka=True, retention_check_ms=NO_RETENTION_RUN_MS) as running:
         yield running
 
 

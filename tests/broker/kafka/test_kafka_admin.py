@@ -31,6 +31,7 @@ from streambus_protocol.kafka.messages import (
     produce,
 )
 from streambus_protocol.kafka.messages.metadata import MetadataRequest, MetadataRequestTopic
+from tests.broker.conftest import NO_RETENTION_RUN_MS
 from tests.support.kafka_client import KafkaClient
 from tests.support.waiting import wait_until
 
@@ -40,7 +41,7 @@ if TYPE_CHECKING:
 
 @pytest.fixture(scope="module")
 def address() -> Iterator[str]:
-    with EmbeddedBroker(kafka=True) as broker:
+    with EmbeddedBroker(kafka=True, retention_check_ms=NO_RETENTION_RUN_MS) as broker:
         assert broker.kafka_address is not None
         yield broker.kafka_address
 

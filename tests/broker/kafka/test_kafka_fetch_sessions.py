@@ -21,6 +21,7 @@ from streambus_protocol.kafka.messages.fetch import (
     FetchTopic,
     ForgottenTopic,
 )
+from tests.broker.conftest import NO_RETENTION_RUN_MS
 from tests.broker.raw import RawClient
 from tests.broker.requests.test_pipeline import Stage
 from tests.support.kafka_client import KafkaClient
@@ -33,7 +34,9 @@ T0, T1, T2 = PLACES[:3]
 
 @pytest.fixture(scope="module")
 def running():
-    with EmbeddedBroker(kafka=True, fetch_session_partitions_max=200) as embedded:
+    with EmbeddedBroker(
+        kafka=True, fetch_session_partitions_max=200, retention_check_ms=NO_RETENTION_RUN_MS
+    ) as embedded:
         yield embedded
 
 

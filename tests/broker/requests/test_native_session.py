@@ -9,6 +9,7 @@ import pytest
 from streambus_broker.embedded import EmbeddedBroker
 from streambus_client import Admin
 from streambus_protocol import ErrorCode, FetchPartition, FetchRequest
+from tests.broker.conftest import NO_RETENTION_RUN_MS
 from tests.broker.raw import RawClient
 from tests.broker.requests.test_pipeline import Stage
 from tests.support.waiting import wait_until
@@ -42,7 +43,9 @@ class Reader(RawClient):
 
 @pytest.fixture(scope="module")
 def running():
-    with EmbeddedBroker(fetch_session_partitions_max=6) as embedded:
+    with EmbeddedBroker(
+        fetch_session_partitions_max=6, retention_check_ms=NO_RETENTION_RUN_MS
+    ) as embedded:
         yield embedded
 
 
