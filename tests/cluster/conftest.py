@@ -10,6 +10,7 @@ import pytest
 
 from streambus_broker.config.broker import BrokerConfig
 from streambus_broker.embedded import EmbeddedBroker
+from tests.broker.conftest import NO_RETENTION_RUN_MS
 from tests.support.barrier import metadata_barrier
 from tests.support.ports import free_ports
 from tests.support.waiting import wait_until
@@ -37,7 +38,8 @@ class Cluster:
         settings: dict[str, object] = {
             "data_dir": str(self.path / str(node_id)), "http": "off", "node_id": node_id,
             "listen": self.addresses[node_id - 1], "voters": self.voters,
-            "broker_timeout_ms": 4000, "leader_balance_ms": 1000, **changes,
+            "broker_timeout_ms": 4000, "leader_balance_ms": 1000,
+            "retention_check_ms": NO_RETENTION_RUN_MS, **changes,
         }  # fmt: skip
         return BrokerConfig(**settings)  # type: ignore[arg-type]  # by name
 
