@@ -61,6 +61,11 @@ class Marker(msgspec.Struct, frozen=True, kw_only=True):
     definition: TableDefinition | None = None
     is_due: bool = False
 
+    @property
+    def awaits_first_snapshot(self) -> bool:
+        """Whether the table is new. Its changes already stream, but it has no definition yet."""
+        return self.phase == "none" and self.is_due and self.definition is None
+
     def start(self, where: TopicPartition) -> int:
         """The records from this offset on add up to the table, once the snapshot is complete."""
         return self.starts[where.partition] if where.partition < len(self.starts) else 0
@@ -76,6 +81,8 @@ def _read(task: Task, offsets: range) -> Iterator[tuple[bytes | None, Marker | N
 
 
 def _defined(marker: Marker, last: Marker, now: TableDefinition | None, is_due: bool) -> Marker:
+    if is_due and marker.awaits_first_snapshot:
+        return marker  # a first snapshot could not convert a table that sinks had created earlier
     definition = now.after(last.definition) if now else last.definition
     return replace(marker, definition=definition, is_due=is_due)
 
@@ -146,11 +153,12 @@ class MarkerWriter:
         if not self._source.has_markers:
             return []
         events, markers, changed = self._source.snapshot_events(), self._markers, {}
-        unmarked = (events.tables.keys() - markers.keys()).difference(events.unfinished)
-        for name in unmarked.union(events.started):
+        for name in (events.tables.keys() - markers.keys()).union(events.started):
             topic, table = self._options.renamed(name), events.tables[name]
             marker = Marker(connector=self._task.connector.name, topic=topic, table=table)
-            marker = replace(marker, keeps_rows=name in events.kept)
+            marker = replace(
+                marker, keeps_rows=name in events.kept, is_due=name in events.unfinished
+            )
             is_started = name in events.started and is_topic_name(topic)
             changed[name] = self._started(marker, markers.get(name)) if is_started else marker
         for name, marker in (markers | changed).items():
@@ -175,5 +183,5 @@ class MarkerWriter:
             phase="copying",
             time_ms=max(time.time_ns() // 10**6, last.time_ms + 1 if last else 0),
             starts=tuple(ends[each].stop for each in sorted(ends)),
-            is_repeat=last is not None,
+            is_repeat=last is not None and not last.awaits_first_snapshot,
         )

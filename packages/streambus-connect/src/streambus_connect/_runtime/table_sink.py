@@ -203,7 +203,8 @@ class TableAttempt(OrderedAttempt):
         can_replace = len(markers) == 1 and self._sink.may_skip and not keeps_rows
         step = next_step(marker, positions, coverage.entries, can_replace=can_replace)
         migrates = self._sink.follows_migrations and topic in self._sink.definitions
-        if migrates and marker.is_due and marker.phase != "copying":
+        will_migrate = self._sink.follows_migrations and len(markers) == 1
+        if will_migrate and marker.is_due and marker.phase != "copying":
             step = "wait"  # the records before the snapshot may not fit the definition
         elif migrates and step == "report" and self._sink.definitions[topic].fate:
             step = "continue"  # no snapshot of the table can follow, and `migrate` reports that
