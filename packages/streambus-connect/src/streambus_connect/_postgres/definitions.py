@@ -6,6 +6,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from msgspec import Struct, json
+from msgspec.structs import replace
 
 from streambus_connect._rows.definitions import ColumnType, SourceColumn, TableDefinition
 from streambus_connect.errors import OutageError
@@ -81,6 +82,7 @@ class Definitions:
         self._encoded = _encoded_types(settings)
         self._connection, self._publication = connection, publication
         self._shapes: dict[str, str | None] = {}
+        self._shown: dict[str, set[str]] = {}  # also the columns that no marker has had
         self.by_name: dict[str, TableDefinition] = {}
 
     def refresh(
@@ -98,6 +100,7 @@ class Definitions:
                     changed.append(table)
             elif member.oid in selected or member.oid not in publication.catalog:
                 self._shapes.pop(name, None)
+                self._shown.pop(name, None)
                 self.by_name[name] = TableDefinition(
                     member.oid, fate="renamed" if member.oid in selected else "dropped"
                 )
@@ -105,8 +108,11 @@ class Definitions:
         found = self._connection.select(_Column, _COLUMNS, oids) if oids else []
         columns = {(each.oid, each.number, each.altered): each for each in found}
         for table in changed:
+            shown = self._shown.setdefault(table.name, set())
+            shown.update(publication.shown(table))
             if definition := self._definition(table, columns):
-                self.by_name[table.name] = definition
+                former = tuple(sorted(shown.difference(definition.names)))
+                self.by_name[table.name] = replace(definition, former=former)
                 self._shapes[table.name] = members[table.name].shape
 
     def _definition(

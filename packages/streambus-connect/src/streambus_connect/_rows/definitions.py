@@ -84,6 +84,6 @@ class TableDefinition(Struct, frozen=True, omit_defaults=True):
             return self
         if self.fate:
             return replace(last, fate=self.fate)
-        names = set(self.names)
-        former = [each for each in (*last.former, *last.names) if each not in names]
+        names, earlier = set(self.names), dict.fromkeys((*last.former, *last.names, *self.former))
+        former = [each for each in earlier if each not in names]
         return replace(self, former=tuple(former[-_FORMER_MAX:]))
