@@ -1,8 +1,10 @@
 """A Delta table follows the migrations of its source."""
 
+import time
 from datetime import date
 from functools import cache
 
+import psycopg
 import pyarrow as pa
 import pytest
 from deltalake import DeltaTable, write_deltalake
@@ -68,6 +70,50 @@ def test_table_equals_postgres_after_each_migration(pipeline, database, tmp_path
             lambda rows=rows: copied(len(list(lake.root.glob("*/_delta_log/*.json")))) == rows
         )
     running.wait(lambda: running.status.is_healthy)
+
+
+def follow(pipeline, database, tmp_path):
+    lake = Lake(tmp_path, "delta", mode="cdc", topics=["in.*"], follow_migrations=True)
+    database.execute("create table t (id int primary key); insert into t values (0)")
+    source = pipeline.start(pipeline.source(type="postgres", url=database.url, tables=["public.*"]))
+    sink = pipeline.start(lake.file)
+    sink.wait_for_records(1)
+    return lake, source, sink
+
+
+def test_changes_before_a_first_snapshot_wait_for_their_types(pipeline, database, tmp_path):
+    lake, source, sink = follow(pipeline, database, tmp_path)
+    with psycopg.connect(database.url) as other:
+        other.execute("select txid_current()")  # the snapshot waits for this transaction
+        database.execute("create table n (id int primary key, data bytea)")
+        source.wait(lambda: any(each.table == "public.n" for each in source.status.tables))
+        database.execute("insert into n values (1, 'x')")
+        sink.wait(lambda: sink.status.tables or lake.rows("in.public.n"))
+        assert sink.status.is_healthy
+    assert sink.wait(lambda: lake.rows("in.public.n")) == [{"id": 1, "data": b"x"}]
+
+
+def test_column_that_exists_only_briefly_stops_no_table(pipeline, database, tmp_path):
+    database.execute("create table other (id int primary key)")
+    lake, _, sink = follow(pipeline, database, tmp_path)
+    with psycopg.connect(database.url, autocommit=True) as each:
+        for n, life_s in enumerate([0.04, 0.06, 0.02], 1):
+            each.execute(f"alter table t add x{n} date; update t set x{n} = now(), id = {n}")
+            time.sleep(life_s)
+            each.execute(  # the insert makes the source read the catalog again
+                f"alter table t drop x{n}; alter table other add x{n} int;"
+                f"insert into other values ({n})"
+            )
+            sink.wait(lambda n=n: lake.rows("in.public.t") == [{"id": n}])
+
+
+def test_snapshot_restores_a_type_that_a_swapped_column_has_widened(lake):
+    migrate(lake, a="text", b="date")
+    row = {"id": 1, "b": "x", "a": "2026-01-02Z"}
+    apply(lake, ("c", row))
+    migrate(lake, b="text", a="date", is_replaced=True)
+    apply(lake, ("r", row))
+    assert lake.rows() == [row | {"a": date(2026, 1, 2)}]
 
 
 def test_change_waits_for_the_type_of_its_new_column(lake):

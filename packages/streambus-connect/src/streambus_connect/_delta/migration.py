@@ -150,8 +150,13 @@ def plan(
         wanted, given = _type_of(column, definition), declared.get(name.lower())
         has_changed = None
         if before is not None:
-            is_rekeyed = is_replaced and name in definition.key and before.name not in last.key
-            has_changed = before.type != column.type or (is_rekeyed and bool(old) and _is_own(old))
+            is_rekeyed = name in definition.key and before.name not in last.key
+            # Values of the column that took its name may have widened it.
+            is_displaced = before.name != name and before.name in definition.names
+            is_refilled = is_replaced and bool(old) and _is_own(old)
+            has_changed = before.type != column.type or (
+                is_refilled and (is_rekeyed or is_displaced)
+            )
         if old and not given and _is_retyped(old, wanted, has_changed, is_replaced=is_replaced):
             old = None if is_replaced else _widened(old, wanted)
             blocked += [] if old or is_replaced else [name]
