@@ -169,19 +169,21 @@ def test_sink_that_omits_a_sync_is_caught(pipeline, plugin):
         lose_power(pipeline, plugin)
 
 
-class LastRecordSink(AppendingSink):
-    """Expects that only a partition's last record can be repeated."""
+class CommitTrustingSink(AppendingSink):
+    """Expects that no record is repeated once its offset is committed."""
 
-    newest: ClassVar = {}
+    committed: ClassVar = {}
 
     def handle(self, record):
-        where = self.context.folder, record.partition
-        if record.offset < self.newest.get(where, 0):
+        if record.offset < self.committed.get((self.context.folder, record.partition), 0):
             raise FatalError("an old record")
-        self.newest[where] = record.offset
         super().handle(record)
+
+    def close(self):
+        for each in self.context.admin.describe_group(f"connect-{self.context.name}").partitions:
+            self.committed[self.context.folder, each.partition] = each.offset or 0
 
 
 def test_sink_that_fails_after_a_lost_offset_commit_is_caught(pipeline):
     with pytest.raises(AssertionError, match="an old record"):
-        lose_power(pipeline, "LastRecordSink")
+        lose_power(pipeline, "CommitTrustingSink")
