@@ -21,6 +21,7 @@ _DURABILITY = [
         "if broker_id not in record.in_sync or len(record.in_sync) == 1:",
         "if True:",
         "a broker that did not stop cleanly is trusted",
+        "tests/cluster/elections/test_election.py",
     ),
     Mutant(
         "one-log-is-enough",
@@ -157,6 +158,7 @@ _COMMIT = [
         "maximal_isr = in_sync if self._pending_isr is None else in_sync | self._pending_isr",
         "maximal_isr = in_sync",
         "a record is committed without a member that the controller may have let in already",
+        "tests/cluster/replication/test_leader.py",
     ),
     Mutant(
         "joins-before-it-caught-up",
@@ -302,6 +304,7 @@ _ELECTION = [
         "lost_disk = known is not None and known.storage_id != command.storage_id",
         "lost_disk = False",
         "a broker that comes back with an empty disk counts as in sync",
+        "tests/cluster/controller/test_state.py::test_broker_that_lost_its_disk_leaves_every_in_sync_set",
     ),
     Mutant(
         "deposed-leader-leads-on",
@@ -358,6 +361,7 @@ _LOGS = [
         "if end.epoch == last_epoch and offset <= end.end_offset:",
         "if offset <= end.end_offset:",
         "a follower's last record is compared by offset alone",
+        "tests/cluster/replication/test_epochs.py",
     ),
     Mutant(
         "offset-not-compared",
@@ -382,6 +386,7 @@ _LOGS = [
         "return max(0, min(local_end.end_offset, leader_end.end_offset))",
         "return max(0, leader_end.end_offset)",
         "a follower goes by its leader's epochs alone",
+        "tests/cluster/replication/test_epochs.py",
     ),
     Mutant(
         "epochs-not-noted",
@@ -442,6 +447,7 @@ _LOGS = [
         "        self._close_sessions_of(request.broker_id)",
         "if session is None or (session.broker_id, session.broker_epoch) != requester:",
         "a follower's older connection goes on beside its newer one",
+        "tests/cluster/replication/test_stale_session_progress.py",
     ),
     Mutant(
         "answer-of-old-position-appended",
@@ -479,6 +485,7 @@ _PRODUCERS = [
         "AppendResult(offset, end,",
         "AppendResult(offset, 0,",
         "a retry is answered before what it repeats is committed",
+        "tests/cluster/test_retried_batches.py::test_retry_waits_until_its_original_is_committed",
     ),
     Mutant(
         "retry-answered-with-the-end",
@@ -495,6 +502,7 @@ _PRODUCERS = [
         "if producer_id >= 0:",
         "if producer_id >= 0 and log.leads:",
         "a new leader does not know the producers of its predecessor",
+        "tests/cluster/replication/test_replica_log.py",
     ),
     Mutant(
         "producers-survive-truncation",
@@ -512,6 +520,7 @@ _PRODUCERS = [
         "        replay_producer_state(tree, log, snapshot_offset)",
         "if snapshot_offset < log.next_offset:",
         "a restarted broker has forgotten its producers",
+        "tests/cluster/replication/test_replica_log.py",
     ),
     Mutant(
         "old-producer-epoch-accepted",
@@ -520,6 +529,7 @@ _PRODUCERS = [
         "if epoch < producer.epoch:",
         "if epoch < producer.epoch:\n        return None\n    if epoch < 0:",
         "a batch that its producer has given up is appended when it arrives late",
+        "tests/broker/log/test_producers.py",
     ),
     Mutant(
         "producer-ids-given-twice",

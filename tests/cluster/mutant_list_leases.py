@@ -63,6 +63,7 @@ LEASES = [
         "return max(0.0, self._confirmed_s + self.timeout_s - now_s)",
         "return self.timeout_s",
         "a controller grants leases although it may have a successor",
+        "tests/cluster/controller/test_lease.py",
     ),
     Mutant(
         "past-life-judges-the-new",
@@ -96,6 +97,7 @@ LEASES = [
         "self.failure_detector.suspect(broker_id, now_s, self.leadership.own_lease_s)",
         "self.failure_detector.suspect(broker_id, now_s, 0.0)",
         "a controller's successor fences it while its lease lasts",
+        "tests/cluster/controller/test_predecessor_lease.py",
     ),
     Mutant(
         "controller-keeps-its-old-lease",
@@ -135,6 +137,7 @@ MOVES = [
         "self._in_flight.add(replica.partition_id)",
         "while a leader asks for several in-sync sets at once, records are committed without those"
         " who are to come in",
+        "tests/cluster/replication/test_rejected_isr_change.py",
     ),
     Mutant(
         "deletes-in-its-past",

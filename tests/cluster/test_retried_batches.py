@@ -132,3 +132,25 @@ def test_missing_first_batch_is_not_forgotten_by_a_full_table():
     assert firsts.may_have_dropped(streams[0], 899)
     assert not firsts.may_have_dropped(streams[0], 901)
     assert not firsts.may_have_dropped(streams[-1], 0)
+
+
+@pytest.mark.parametrize("protocol", ["native", "kafka"])
+def test_retry_waits_until_its_original_is_committed(protocol):
+    cluster = SimulatedCluster(brokers=3)
+
+    @cluster.run
+    async def _():
+        async with AsyncAdmin(cluster.address, random=cluster.random) as admin:
+            await admin.create_topic("t", partitions=1, replication_factor=3)
+            await simulated_metadata_barrier(cluster)
+            site = Site(cluster, admin, protocol)
+            assert await site.send() == 0
+            log, hosts = site.node.logs["t", 0], cluster.machines.values()
+            source = cluster.machines[site.node.config.node_id].process.host
+            for each in hosts:
+                cluster.simulation.network.slow(source, each.process.host, 0.2)
+
+            async def send():
+                return await site.send(sequence=1), log.high_watermark
+
+            assert await asyncio.gather(send(), send()) == [(1, 2), (1, 2)]

@@ -54,3 +54,27 @@ def test_follower_with_new_disk_joins_isr_only_when_caught_up() -> None:
         assert copy.stored.durable == 10
 
     cluster.run(script)
+
+
+def test_new_fetch_session_ends_the_followers_old_one():
+    """Otherwise the old connection's late close would discard the new session's progress."""
+    cluster = ScriptedCluster(1)
+
+    async def script():
+        await cluster.ready()
+        await cluster.clients.create_topic(replication_factor=3)
+        controller = cluster.controller()
+        leader = cluster.machines[controller.node.state.partition(TOPIC, 0).leader]
+        follower = next(each for each in cluster.hosts.all if each not in (leader, controller))
+
+        def connections():
+            sessions = leader.node.fetch_sessions._sessions
+            return {key for key, each in sessions.items() if each.broker_id == follower.node_id}
+
+        await cluster.until(connections, "the first session")
+        old = connections()
+        cluster.simulation.network.silence(leader.name, follower.name)
+        await cluster.until(lambda: connections() - old, "a new session", within_s=60)
+        assert not connections() & old
+
+    cluster.run(script)
