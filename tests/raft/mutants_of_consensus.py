@@ -76,6 +76,7 @@ MUTANTS = [
         "if term > node.term:\n        _enter_term(node, term)",
         "_enter_term(node, term)",
         "stepping down forgets the vote of the same term",
+        "tests/raft/core/test_election.py::test_01_candidate_that_steps_down_keeps_its_vote",
     ),
     Mutant(
         "election-quorum-off-by-one",

@@ -52,6 +52,19 @@ def test_01_vote_is_sent_only_when_durable_and_never_given_twice() -> None:
     assert box.term == term
 
 
+def test_01_candidate_that_steps_down_keeps_its_vote():
+    box = Cluster(pre_vote=False, check_quorum=False)[1]
+    while not box.term:
+        box.core.tick(0.0)
+        box.work()
+    box.step(Heartbeat(NodeId(2), box.id, Term(1), 1, 0, 1, 0))
+    box.work()
+    box.crash()  # so that it knows no leader
+    box.step(vote_request(3, 1, 1, 9, 1))
+    box.work()
+    assert [each.granted for each in box.take(VoteReply)] == [False]
+
+
 def test_01_crash_before_sync_discards_unsent_vote() -> None:
     box = Cluster()[1]
     box.step(vote_request(2, 1, 1))
