@@ -87,6 +87,16 @@ def test_sql_remedies_resolve_a_taken_name_and_a_missing_extension(target):
     assert target.rows() == [(1, 1.5, 7, None)]
 
 
+def test_column_that_the_source_had_briefly_overwrites_no_users_column(target):
+    target.sql("alter table t add x int default 7")
+    with pytest.raises(MigrationError, match="needs the name") as caught:
+        migrate(target, ID, V, former=("x",))
+    target.sql(caught.value.finding.remedy)
+    migrate(target, ID, V, former=("x",))
+    write(target, id=1, v="2", x=8)
+    assert target.rows() == [(1, 2, 7)]
+
+
 def test_records_that_are_newer_than_the_definition_wait(target):
     for row in ({"id": 2, "new": 1}, {"id": 2**40}):
         with pytest.raises(MigrationError):

@@ -184,6 +184,9 @@ class Migration:
         for column in new.columns if old.oid == new.oid else ():
             if column.number in owned.ignored:
                 self._require_wanted(owned.ignored[column.number], column.name, new.key)
+        for brief in sorted(set(new.former).difference(old.names, old.former)):
+            if brief in self._table.columns and self._settings.writes(brief):
+                self._require_unused(brief)  # unread records would write it
         is_rehashed = _hash_inputs(old) != _hash_inputs(new)
         adopts_rows = is_replaced or (is_rehashed and self._has_written_all_rows)
         is_rekeyed = {before[x].name if x in before else None for x in new.key} != set(old.key)
