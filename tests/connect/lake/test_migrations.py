@@ -12,6 +12,7 @@ from msgspec import json
 
 from streambus_connect._rows.definitions import ColumnType, SourceColumn, TableDefinition
 from streambus_connect._rows.tables import MigrationError
+from streambus_connect._runtime.markers import MARKER_TOPIC
 from streambus_connect._runtime.positions import positions_after
 from streambus_connect.errors import ConflictError
 from tests.connect.lake.lakes import WHERE, Lake, batch
@@ -44,7 +45,7 @@ def test_table_equals_postgres_after_each_migration(pipeline, database, tmp_path
     for statement in (
         "select",
         "alter table t add at timestamp; update t set at = now()",
-        "alter table t add day date; update t set day = now(), b = -b; alter table t drop day",
+        "alter table t add day date; update t set day = now(), b = 1-b; alter table t drop day",
         (
             "alter table t alter a type int using a::int, alter b type bool using b > 0;"
             "alter table t rename price to cost; update t set a = a + 1"
@@ -81,7 +82,10 @@ def follow(pipeline, database, tmp_path):
     return lake, source, sink
 
 
-def test_changes_before_a_first_snapshot_wait_for_their_types(pipeline, database, tmp_path):
+@pytest.mark.parametrize("is_removed", [False, True])
+def test_changes_before_a_first_snapshot_wait_for_their_types(
+    pipeline, database, tmp_path, is_removed
+):
     lake, source, sink = follow(pipeline, database, tmp_path)
     with psycopg.connect(database.url) as other:
         other.execute("select txid_current()")  # the snapshot waits for this transaction
@@ -89,8 +93,12 @@ def test_changes_before_a_first_snapshot_wait_for_their_types(pipeline, database
         source.wait(lambda: any(each.table == "public.n" for each in source.status.tables))
         database.execute("insert into n values (1, 'x')")
         sink.wait(lambda: sink.status.tables or lake.rows("in.public.n"))
-        assert sink.status.is_healthy
-    assert sink.wait(lambda: lake.rows("in.public.n")) == [{"id": 1, "data": b"x"}]
+        sink.wait(lambda: sink.status.is_healthy)
+        if is_removed:  # then no type will come
+            source.stop()
+            pipeline.producer.send(MARKER_TOPIC, None, key=b"in/in.public.n")
+    data = "eA==" if is_removed else b"x"
+    assert sink.wait(lambda: lake.rows("in.public.n")) == [{"id": 1, "data": data}]
 
 
 def test_column_that_exists_only_briefly_stops_no_table(pipeline, database, tmp_path):

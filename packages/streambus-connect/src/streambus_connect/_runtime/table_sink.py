@@ -166,7 +166,8 @@ class TableAttempt(OrderedAttempt):
         self._unwritten.update(refused)
         for topic, (reason, problem, remedy) in refused.items():
             markers = self._reviewed.get(topic, []) if self._sink.may_skip else []
-            if len(markers) == 1 and markers[0].is_due and markers[0].phase != "copying":
+            is_due = len(markers) == 1 and markers[0].is_due and markers[0].phase != "copying"
+            if is_due and not markers[0].awaits_first_snapshot:
                 self._pause(_waiting(markers[0]))  # a remedy could fail on the outdated rows
                 continue
             other = self._markers.remedy(topic)
@@ -181,6 +182,9 @@ class TableAttempt(OrderedAttempt):
             found = {x: each[0] for x, each in self._markers.by_topic.items() if len(each) == 1}
             self._sink.source_tables = {x: each.table for x, each in found.items()}
             self._sink.definitions = {x: y.definition for x, y in found.items() if y.definition}
+            for topic in self._reviewed.keys() - self._markers.by_topic.keys():
+                if topic in self._resume_at and topic not in self._replacements:
+                    self._resume_at[topic] = 0  # the marker that it waits for was deleted
         for topic, markers in self._markers.by_topic.items() if self._sink.is_copy else ():
             if self._reviewed.get(topic) == markers or topic in self._replacements:
                 continue
