@@ -1,9 +1,11 @@
 from __future__ import annotations
 
 import asyncio
+import socket
 import subprocess
 import sys
 import threading
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 import pytest
@@ -145,3 +147,24 @@ def test_error_inside_the_block_propagates(tmp_path: Path) -> None:
 def test_a_wrong_configuration_is_an_error_before_anything_runs(tmp_path: Path) -> None:
     with pytest.raises(ConfigError):
         config_for(tmp_path, listen="0.0.0.0:1")
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux can reserve a port")
+def test_ports_stay_reserved_during_a_restart():
+    def is_free(port):
+        with socket.socket() as probe, suppress(OSError):
+            probe.bind(("127.0.0.1", port))
+            return True
+        return False
+
+    class Probed(EmbeddedBroker):
+        def stop(self):
+            super().stop()
+            free.append([is_free(each) for each in ports])
+
+    free = []
+    with Probed(kafka=True, http="127.0.0.1:0") as broker:
+        addresses = broker.address, broker.kafka_address, broker.http_address
+        ports = [int(each.rpartition(":")[2]) for each in addresses]
+        broker.restart()
+        assert free == [[False] * 3]

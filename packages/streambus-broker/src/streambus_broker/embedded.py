@@ -16,6 +16,7 @@ import shutil
 import tempfile
 import threading
 import time
+from contextlib import ExitStack
 from typing import TYPE_CHECKING, Any, Self, TextIO, TypeVar, overload
 
 from streambus_broker.broker import Broker
@@ -25,6 +26,7 @@ from streambus_broker.config.broker import BrokerConfig, DefaultString
 from streambus_broker.controller.commands import TakeProducerIds
 from streambus_broker.environment import Environment, new_event_loop, steady_clock_s, wall_clock_ms
 from streambus_broker.errors import ServeTimeoutError
+from streambus_broker.network.reservation import CAN_RESERVE, PORT_SETTINGS, reserve_address
 from streambus_broker.system import require_supported_system
 
 if TYPE_CHECKING:
@@ -93,6 +95,7 @@ class EmbeddedBroker:
         self._active_config: BrokerConfig
         self._log_stream = log_stream
         self._temporary: str | None = None
+        self._reservations = ExitStack()  # of the ports that `restart` needs again
         self._thread: threading.Thread | None = None
         self._process = 0  # the id of the process that started the broker
         self._loop: asyncio.AbstractEventLoop | None = None
@@ -125,6 +128,9 @@ class EmbeddedBroker:
             overrides["http"] = OFF
         if isinstance(config.data_dir, DefaultString):
             overrides["data_dir"] = self._temporary = tempfile.mkdtemp(prefix="streambus-")
+        for setting in PORT_SETTINGS if CAN_RESERVE else ():
+            if overrides.get(setting, getattr(config, setting)) == "127.0.0.1:0":
+                overrides[setting] = reserve_address(self._reservations)
         self._start_thread(dataclasses.replace(config, **overrides))
 
     def _start_thread(self, config: BrokerConfig) -> None:
@@ -159,6 +165,7 @@ class EmbeddedBroker:
         self.address, self.http_address, self.broker = "", None, None
         self.kafka_address, self.listener_addresses = None, {}
         self._loop = self._stop = None
+        self._reservations.close()
         if self._temporary is not None:
             shutil.rmtree(self._temporary, ignore_errors=True)
             self._temporary = None
@@ -174,8 +181,9 @@ class EmbeddedBroker:
             http=self.http_address or self._active_config.http,
         )
         temporary, self._temporary = self._temporary, None
+        reservations = self._reservations.pop_all()
         self.stop()
-        self._temporary = temporary
+        self._temporary, self._reservations = temporary, reservations
         self._start_thread(config)
 
     def clear(self) -> None:

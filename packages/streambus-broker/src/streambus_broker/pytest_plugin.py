@@ -14,14 +14,13 @@ Registered under ``pytest11``; nothing of the broker is imported until a test as
 
 from __future__ import annotations
 
-import socket
-import sys
 from contextlib import ExitStack, contextmanager
 from typing import TYPE_CHECKING, Any
 
 import pytest
 
 from streambus_broker.errors import UnsupportedSystemError
+from streambus_broker.network.reservation import CAN_RESERVE, PORT_SETTINGS, reserve_address
 from streambus_broker.system import require_supported_system
 
 if TYPE_CHECKING:
@@ -151,12 +150,7 @@ def _new_broker(listeners: dict[str, str], arguments: dict[str, Any]) -> Embedde
 def _reserved_listeners() -> Iterator[dict[str, str]]:
     """Choose free ports, and keep other processes from getting them while the broker is stopped."""
     with ExitStack() as sockets:
-        listeners = {}
-        for setting in ("listen", "kafka_listen", "http"):
-            reservation = sockets.enter_context(socket.socket())
-            reservation.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            reservation.bind(("127.0.0.1", 0))
-            listeners[setting] = f"127.0.0.1:{reservation.getsockname()[1]}"
-        if sys.platform != "linux":  # only Linux lets a listener bind beside the reservation
+        listeners = {each: reserve_address(sockets) for each in PORT_SETTINGS}
+        if not CAN_RESERVE:
             sockets.close()
         yield listeners
