@@ -56,8 +56,10 @@ RARE = {
         "self._floor is None or", "True or", "committed metadata is lost",
     ),
     "differ|are missing|ends at|follows|on disk": Mutant(
-        "own-flags-decide", "controller.topic_defaults", "effective_defaults",
-        "**defaults.decided, ", "", "one broker's retention flag deletes records",
+        "own-flags-decide", "controller.settings_resolver", "SettingsResolver.refresh",
+        "state.settings, defaults), state.cluster.level",
+        "state.settings, defaults) | self.local_defaults, state.cluster.level",
+        "one broker's retention flag deletes records",
     ),
 }  # fmt: skip
 """Bugs that need a particular fault."""
