@@ -96,6 +96,8 @@ def interrupted(
         if path.endswith("polled.py"):  # the program's own loop over records that it has received
             return None
         if event == "line" and frame.f_lineno not in _uninterruptible_lines(path):
+            if dis.opname[frame.f_code.co_code[frame.f_lasti]] == "CLEANUP_THROW":
+                return trace  # Python 3.15 reports a line as an `await` ends, but runs no handler
             left -= 1
             if left == 0:
                 place.append(f"{path[len(_HOME) :]}:{frame.f_lineno}")

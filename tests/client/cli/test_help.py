@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-import sys
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -73,11 +72,12 @@ def test_every_option_describes_its_value(name: str) -> None:
         ("topic creat t", "create"),
         ("backup status -o yaml", "--output: 'yaml' is not one of"),
         ("security check -o yaml", "--output: 'yaml' is not one of"),
-        ("schema check s {python} --type avro", "is not text in UTF-8"),
+        ("schema check s {binary} --type avro", "is not text in UTF-8"),
     ],
 )
-def test_usage_error_is_one_helpful_line(line: str, said: str) -> None:
-    done = streambus(*(word.format(python=sys.executable) for word in line.split()))
+def test_usage_error_is_one_helpful_line(line: str, said: str, tmp_path) -> None:
+    (binary := tmp_path / "binary").write_bytes(b"\x7f\x80\xff")
+    done = streambus(*(word.format(binary=binary) for word in line.split()))
     assert done.returncode == 2
     text = done.stderr.decode()
     assert said in text

@@ -119,7 +119,7 @@ def test_an_excessive_delay_is_refused(api, new_topic, limit_ms, delay):
     [
         (b"{", 400, "not JSON"),
         (b'"\xff"', 400, "not UTF-8"),
-        (b"[" * 5000, 400, "nested"),
+        (b"[" * 200_000, 400, "nested"),
         (b"7", 400, "record 1 is not an object"),
         (b'{"value": {"id": 1}}', 400, '{"json": ...}'),
         (b'{"value": {"json": 1e999}}', 400, "out of range"),
