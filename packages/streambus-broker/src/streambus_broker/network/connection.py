@@ -460,6 +460,8 @@ class Connection(asyncio.Protocol):
     def count_tick(self, *, is_paused: bool) -> None:
         """Note whether the broker has paused the connection at this tick."""
         self.paused_ticks = self.paused_ticks + 1 if is_paused else 0
+        if self.flow.waiting and self.server.tick - self._held_tick > 1:
+            self.opened_tick += 1  # a tick without a turn does not count toward the login's timeout
         if self.paused_ticks >= _LONG_PAUSE_TICKS:
             self.produce_fast_path = None  # which does not check `is_abandoned`
 
