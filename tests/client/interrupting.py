@@ -152,10 +152,17 @@ def signalled(
         previous = frame.f_lasti
         opcode, argument = frame.f_code.co_code[previous : previous + 2]
         if opcode == dis.opmap["RESUME"] and argument % 4 < 2:  # not after `yield from` or `await`
-            check(frame, "on entry")
+            if argument % 4 and sys.version_info >= (3, 15):
+                frame.f_trace_opcodes = True  # `close` looks the same here, but makes no check
+            else:
+                check(frame, "on entry")
 
         def trace_lines(frame: FrameType, event: str, _: Any) -> Any:
             nonlocal previous
+            if frame.f_trace_opcodes:
+                frame.f_trace_opcodes = False
+                if event != "exception":
+                    check(frame, "on entry")
             if event == "line" and frame.f_lasti <= previous:
                 check(frame, "in a loop")
             previous = frame.f_lasti
