@@ -16,6 +16,17 @@ import time
 from pathlib import Path
 from typing import NamedTuple
 
+# Each long drill is a step, so that a failure or an interruption does not repeat the others.
+_LONG_DRILLS = {
+    "upgrade": "test_upgrade_drill.py",
+    "tiering": "remote and test_drill.py",
+    "pipeline": "test_guides.py",
+    "overload": "test_overload_drill.py",
+    "workers": "test_worker_drill.py",
+    "web": "web and test_drill.py",
+}
+_DRILLS = _LONG_DRILLS | {"drills": f"not ({' or '.join(_LONG_DRILLS.values())})"}
+
 # Bash commands. $REPORTS is the folder of this commit's results, and $JUNIT writes the step's own.
 STEPS = {
     "newest-python": """read -r minor path <<<"$(.ci/pythons "$PYTHON")" && echo "Python 3.$minor"
@@ -29,7 +40,7 @@ STEPS = {
     "kubernetes": '"$HATCH" run kubernetes:cluster $JUNIT',
     "wheels": '"$HATCH" run wheels',
     "images": '"$HATCH" run images $JUNIT',
-    "drills": '"$HATCH" run drills $JUNIT',
+    **{name: f'"$HATCH" run drills -k "{tests}" $JUNIT' for name, tests in _DRILLS.items()},
     "racks": '"$HATCH" run racks',
     "model": '"$HATCH" run models',
 }
