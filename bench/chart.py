@@ -7,7 +7,7 @@ image cannot detect the site's theme.
 from __future__ import annotations
 
 import math
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any
 from xml.sax.saxutils import escape
 
 from bench.setups import describe_setup
@@ -15,17 +15,10 @@ from bench.workloads.results import from_rows, offered_rate
 from bench.workloads.shapes import HEADLINE_SHAPES, SHAPES, SYSTEMS
 from bench.workloads.tables import describe_rounds, format_figure, format_range
 
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-_WIDTH, _LABEL, _BAR, _ROW, _GAP = 720, 150, 400, 24, 20
+_WIDTH, _LABEL, _GAP = 720, 150, 20
 _PAR, _DOUBLING, _FACTOR_BAR_MAX = 490, 40, 170
 """The position of equal speed, the length of a factor of two, and the longest bar; in pixels."""
 _OURS = "StreamBus"
-_PARTS = {
-    "produce, batched, acks=1": "Records written per second",
-    "consume, as columns": "Records read per second",
-}
 _COLOURS = dict(zip(SYSTEMS, ("#8795a5", "#4c78a8", "#d9a21b", "#e8590c"), strict=True))
 _DECADE, _THIN_ROW = 85, 12
 """The length of a factor of ten in latency, and the height of one system's row; in pixels."""
@@ -38,55 +31,6 @@ _STYLE = """\
     .others { fill: #8795a5 }
   </style>"""
 """The grey has the same contrast, 4.3 to 1, to white and to the usual dark background."""
-
-
-class Bar(NamedTuple):
-    """One system in one part of the chart."""
-
-    system: str
-    per_s: float
-
-
-def bars(rows: Sequence[dict[str, Any]], what: str) -> list[Bar]:
-    """The systems' results, the fastest first.
-
-    Args:
-        rows: the suite's result rows.
-        what: the measurement.
-    """
-    measured = [row for row in rows if row["what"] == what]
-    found = {_OURS: measured[0]["figure"]}
-    found |= {row["baseline_name"]: row["baseline"] for row in measured if row["baseline_name"]}
-    return sorted((Bar(*each) for each in found.items()), key=lambda bar: -bar.per_s)
-
-
-def throughput(content: dict[str, Any]) -> str:
-    """Draw the chart.
-
-    Args:
-        content: the client suite's JSON.
-    """
-    machine, options = content["machine"], content["options"]
-    lines, y = [], 0
-    for what, title in _PARTS.items():
-        y += _GAP
-        lines.append(f'  <text class="title" x="0" y="{y}">{title}</text>')
-        found = bars(content["rows"], what)
-        for bar in found:
-            y += _ROW
-            width = max(2, round(_BAR * bar.per_s / found[0].per_s))
-            kind = "ours" if bar.system == _OURS else "others"
-            lines += [
-                f'  <text x="0" y="{y + 4}">{escape(bar.system)}</text>',
-                f'  <rect class="{kind}" x="{_LABEL}" y="{y - 9}" width="{width}" height="16"/>',
-                f'  <text x="{_LABEL + width + 8}" y="{y + 4}">{bar.per_s:,.0f}</text>',
-            ]
-        y += _GAP
-    note = (
-        f"One Python program, {options['value_bytes']}-byte values in batches, not synced;"
-        f" {machine['cores']} cores, {content['measured_at'][:10]}"
-    )
-    return _render_svg(" and ".join(_PARTS.values()).lower(), lines, y, note)
 
 
 def kafka_comparison(content: dict[str, Any]) -> str:

@@ -17,7 +17,7 @@ import re
 from typing import TYPE_CHECKING, Any
 
 from bench.capacity import render_calibration, render_plan
-from bench.chart import headline, kafka_comparison, throughput, workloads
+from bench.chart import headline, kafka_comparison, workloads
 from bench.report import BENCH, PLOTS, RESULTS, format_number
 from bench.setups import describe_setup, split_by_setup
 from bench.workloads.shapes import HEADLINE_SHAPES
@@ -35,10 +35,14 @@ PAGES = (
 CHARTS = {
     PLOTS / "headline.svg": ("workloads", headline),
     PLOTS / "workloads.svg": ("workloads", workloads),
-    PLOTS / "throughput.svg": ("client", throughput),
     PLOTS / "beside-kafka.svg": ("programs", kafka_comparison),
 }
-_UNLIKE_BASELINES = {"connect": "JSON to ", "raft": ", 1 client"}
+_UNLIKE_BASELINES = {
+    "client": ("batched", "as columns"),
+    "connect": ("JSON to ",),
+    "groups": ("takeover from a killed consumer",),
+    "raft": (", 1 client",),
+}
 """These measurements have a baseline that does other work, so the docs omit the comparison."""
 _INLINE = re.compile(
     r"(<!--= (\w+) \| ([^|]+) \| ([^|]*?) ?\| (figure|baseline|ratio) -->).*?(<!--/-->)"
@@ -128,7 +132,7 @@ def _published_rows(
         if not targets_only or (row["what"], row["figure"]) in targeted
     ]
     for row in shown:
-        if suite in _UNLIKE_BASELINES and _UNLIKE_BASELINES[suite] in row["what"]:
+        if any(part in row["what"] for part in _UNLIKE_BASELINES.get(suite, ())):
             row.update(baseline_name="", ratio=None)
     return shown
 
