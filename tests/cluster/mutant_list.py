@@ -72,6 +72,7 @@ _DURABILITY = [
         "waiting.popleft()[1](error)",
         "waiting.popleft()[1](None)",
         "records of a failed sync count as durable",
+        "tests/broker/test_disk_full.py::test_nothing_is_acknowledged_after_a_failed_sync",
     ),
     Mutant(
         "metadata-not-synced",
