@@ -281,6 +281,22 @@ def test_generated_partition_column_is_computed(lake, tmp_path, is_nullable):
     assert [each["twice"] for each in lake.rows()] == [10, 4, 6, 8]
 
 
+def test_one_merge_computes_absent_generated_columns_and_checks_the_others(lake):
+    generated = [
+        pa.field(name, pa.int64(), metadata={"delta.generationExpression": expression})
+        for name, expression in {"twice": "n * 2", "next": "n + 1"}.items()
+    ]
+    schema = pa.schema([("id", pa.int64()), ("n", pa.int64()), *generated])
+    DeltaTable.create(lake.root / "t", schema)
+    for op, n in ("c", 3), ("u", 5):
+        both = {"twice": n * 2, "next": n + 1}
+        given = [{}, {"twice": n * 2}, {"next": n + 1}, both]
+        apply(lake, *((op, {"id": key, "n": n, **each}) for key, each in enumerate(given)))
+        assert lake.rows() == [{"id": key, "n": n, **both} for key in range(4)]
+    with pytest.raises(InvalidRecordError, match="constraint"):
+        apply(lake, ("u", {"id": 0, "n": 1}), ("u", {"id": 1, "n": 1, "twice": 7}))
+
+
 def test_new_table_is_partitioned_by_the_records_date(tmp_path):
     with pytest.raises(ConfigError, match="'day', which is absent"):
         Lake(tmp_path, "delta", partition_by=["day"]).write({"id": 0})

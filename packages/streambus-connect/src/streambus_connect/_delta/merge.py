@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from itertools import compress
 from typing import TYPE_CHECKING, Any
 
 import pyarrow as pa
 import pyarrow.compute as pc
-from deltalake import QueryBuilder
+from deltalake import QueryBuilder, __version__
 
 from streambus_connect._lake.scalars import is_from_schema
 from streambus_connect._lake.tables import to_tables
@@ -15,6 +16,8 @@ from streambus_connect._rows.changes import Change, Effect, merge, refuse
 from streambus_connect.errors import ConfigError, InvalidRecordError
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator
+
     from deltalake import CommitProperties, DeltaTable
 
     from streambus_client import RecordColumns
@@ -24,6 +27,8 @@ _VALUES_MAX = 2_000_000
 """A decoded value takes about 100 bytes, and a merge decodes all its changes at once."""
 _ENVELOPE_VALUES = 20
 _SAMPLE_STEP, _SAMPLED_BYTES_MAX = 17, 4096
+_COMPUTES_NULLS = __version__.startswith("1.7.")
+"""This version computes the generated columns that a merge sets to null; later ones refuse that."""
 
 
 def is_generated(field: Any) -> bool:
@@ -109,6 +114,22 @@ def quoted(name: str) -> str:
     return "`" + name.replace("`", "``") + "`"
 
 
+def _assignments(rows: Any, values: dict[str, str]) -> Iterator[tuple[dict[str, str], str]]:
+    """Yield a clause's values and condition for each set of generated columns that rows lack.
+
+    The library computes the generated columns that a clause omits, and checks the others.
+    """
+    indexes = [n for n, each in enumerate(rows.schema) if is_generated(each)]
+    if _COMPUTES_NULLS or not indexes:
+        yield values, "true"
+        return
+    for nulls in set(zip(*(rows[n].is_null().to_pylist() for n in indexes), strict=True)):
+        absent = set(compress(indexes, nulls))
+        omitted = {quoted(rows.field(n).name) for n in absent}
+        tests = (f"(s.c{n} IS {'NULL' if n in absent else 'NOT NULL'})" for n in indexes)
+        yield {name: values[name] for name in values if name not in omitted}, " AND ".join(tests)
+
+
 def merge_into(
     table: DeltaTable, rows: Any, effects: list[Effect], properties: CommitProperties
 ) -> list[Effect]:
@@ -143,7 +164,7 @@ def merge_into(
             )
             matches.append(f"t.{column} = s.k{index}")
         if is_generated(rows.field(index)):
-            continue  # the library computes it again if it is null
+            continue  # the library computes it again if the row lacks it
         if not rows[index].null_count:
             continue  # an omitted value would be null
         if any(keeps := [not (each.deletes or name in (each.row or ())) for each in effects]):
@@ -158,8 +179,12 @@ def merge_into(
         streamed_exec=False,
         commit_properties=properties,
     )
-    merger.when_matched_delete("s.deletes").when_matched_update(updated)
-    counts = merger.when_not_matched_insert(inserted, "s.inserts").execute()
+    merger.when_matched_delete("s.deletes")
+    for values, condition in _assignments(rows, updated):
+        merger.when_matched_update(values, condition)
+    for values, condition in _assignments(rows, inserted):
+        merger.when_not_matched_insert(values, f"s.inserts AND {condition}")
+    counts = merger.execute()
     written = counts["num_target_rows_updated"] + counts["num_target_rows_inserted"]
     is_complete = written >= sum(each.row is not None for each in effects)
     return [] if is_complete else _unmatched(table, rows, effects)
