@@ -1,6 +1,7 @@
 """``streambus connect verify`` beside a running source, `sql` sink and `delta` sink."""
 
 import json
+import resource
 import threading
 from functools import partial
 
@@ -394,21 +395,21 @@ def test_verify_has_a_result_once_the_source_is_readable_and_idle(copies):
     assert not list(copies.differences(["t"]))
 
 
-def test_verify_has_a_result_once_tmpdir_is_usable(copies, tmp_path, monkeypatch):
-    """The keys exceed SQLite's cache, and SQLite cannot create a file under so long a path."""
+@pytest.mark.skipif(not hasattr(resource, "prlimit"), reason="needs Linux")
+def test_verify_has_a_result_once_tmpdir_is_usable(copies):
+    """The keys exceed SQLite's cache, and a limit on the size of files acts as a full disk."""
     del copies.settings["lake"]
     copies.both("""create table t (id text primary key);
         insert into t select repeat('k', 100000) || n from generate_series(1, 100) n""")
-    (unusable := tmp_path.joinpath(*["x" * 200] * 3)).mkdir(parents=True)
-    monkeypatch.delenv("SQLITE_TMPDIR", raising=False)
 
-    def run(folder):
-        monkeypatch.setenv("TMPDIR", str(folder))  # SQLite reads it once in each process
+    def run(free_bytes):
         words = "connect", "verify", file(copies), "--wait", "0", "-o", "json"
-        return command_line.end(command_line.start(*words, address=copies.pipeline.address))
+        process = command_line.start(*words, address=copies.pipeline.address)
+        resource.prlimit(process.pid, resource.RLIMIT_FSIZE, (free_bytes, free_bytes))
+        return command_line.end(process)
 
-    refused = run(unusable)
+    refused = run(2**20)
     assert (refused.returncode, refused.stdout) == (1, b"")
     assert b"set TMPDIR" in refused.stderr
-    [result] = json.loads(run(tmp_path).stdout)
+    [result] = json.loads(run(2**30).stdout)
     assert (result["result"], result["rows"]) == ("equal", 100)
