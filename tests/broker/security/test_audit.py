@@ -26,8 +26,10 @@ from streambus_client.errors import BrokerError, NotAllowedError
 from streambus_protocol import (
     AUDIT_START,
     AuditReader,
+    CreateTopicsRequest,
     DescribeClusterRequest,
     ErrorCode,
+    NewTopic,
     ProducePartition,
     ProduceRequest,
     ReadAuditRequest,
@@ -352,14 +354,16 @@ def test_records_flow_while_the_audit_log_cannot_be_written(audited: Audited) ->
     asyncio.run_coroutine_threadsafe(fill_up(), node.loop).result(20)
     with (
         Producer(audited.address, security=audited.root) as producer,
-        Admin(audited.address, security=audited.root, request_timeout_ms=500) as admin,
+        RawClient(audited.address, tls=audited.root.context()) as client,  # `Admin` would retry
     ):
         assert producer.send("t", b"flows on").offset == 0
-        with pytest.raises(BrokerError, match="audit log cannot be written"):
-            admin.create_topic("t2")
+        request = CreateTopicsRequest((NewTopic("t2", 1, 1, {}),), 10_000, validate_only=False)
+        refusal = client.call(request)
+        assert refusal.error == ErrorCode.STORAGE_FULL
+        assert "audit log cannot be written" in refusal.detail
         assert "t2" not in node.state.topics
         full.capacity_bytes = None
-        admin.create_topic("t2")
+        audited.admin.create_topic("t2")
     node.server.audit = working
 
 

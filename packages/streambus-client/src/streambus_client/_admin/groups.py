@@ -227,7 +227,7 @@ def query_coordinators(
                 if not error.retriable:
                     raise
                 attempts += 1
-                yield retry.pause(error)
+                yield from retry.pause(error)
 
 
 def describe_group(

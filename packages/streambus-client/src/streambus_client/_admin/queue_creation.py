@@ -192,7 +192,7 @@ def _await_leaders(
                 if view(seen) == view(current):
                     break
                 problem = f"the leader of {where} does not have the queue's settings yet"
-                yield retry.pause(RequestTimedOutError(problem))
+                yield from retry.pause(RequestTimedOutError(problem))
 
 
 def _group_view(response: Any) -> object:

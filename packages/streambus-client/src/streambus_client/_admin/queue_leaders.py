@@ -64,7 +64,7 @@ def request_leaders(
                     raise failure
                 session.cluster.mark_stale(where.topic)
             pending, attempts = list(failed), attempts + 1
-            yield retry.pause(failed[pending[0]])
+            yield from retry.pause(failed[pending[0]])
 
 
 def _errors(

@@ -79,7 +79,7 @@ def list_offsets(
                 open_queries.pop(where, None)
             wait_limit_s *= 2
             if failure is not None:
-                yield retry.pause(failure)
+                yield from retry.pause(failure)
     return found
 
 

@@ -137,7 +137,7 @@ class _StatusCollector:
                     if getattr(error, "is_refused", False):
                         raise CertificateRefusedError({str(address): self._reason(address)})
                 reasons = {str(address): self._reason(address) for address in self._errors}
-                yield retry.pause(BrokerUnreachableError(reasons))
+                yield from retry.pause(BrokerUnreachableError(reasons))
 
     def query(self, addresses: Sequence[Address]) -> Operation[None]:
         """Request the status of several brokers concurrently, and store the results."""

@@ -107,4 +107,4 @@ def request_controller(
             if not failure.retriable:
                 raise failure
             session.cluster.controller = NO_NODE
-            yield retry.pause(failure)
+            yield from retry.pause(failure)

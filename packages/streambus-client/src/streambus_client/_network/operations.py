@@ -17,7 +17,7 @@ from streambus_client._arguments import check_topic
 from streambus_client._backoff import FAILOVER_S, Backoff
 from streambus_client._circuit import CircuitBreakers
 from streambus_client._network.endpoints import Endpoints
-from streambus_client._network.metadata import ADVERTISED_NOTE, STALE_METADATA_CODES, ClusterView
+from streambus_client._network.metadata import STALE_METADATA_CODES, ClusterView
 from streambus_client._types import ClientHealth
 from streambus_client._waits import WaitTracker
 from streambus_client.errors import (
@@ -62,7 +62,7 @@ _STALLED_S = 2.0
 NO_RESPONSE = (ConnectionLostError, RequestTimedOutError)
 """Errors that mean that the broker did not respond, rather than that it rejected the request."""
 _LAST_CHECK_S = 0.05
-"""If the final attempt had less time than this, the previous attempt's error is reported."""
+"""With less time than this for a final attempt, the previous attempt's error is reported."""
 _QUICK_CONNECTS = 4
 _CONNECT_S = FAILOVER_S / _QUICK_CONNECTS
 
@@ -217,7 +217,7 @@ class RetryDeadline:
         deadline: when to give up, in seconds of the session's clock.
     """
 
-    __slots__ = ("_backoff", "_began", "_deadline", "_session", "_unreachable", "_what")
+    __slots__ = ("_backoff", "_began", "_deadline", "_session", "_what")
 
     def __init__(self, session: Session, what: str, deadline: float) -> None:
         self._session = session
@@ -225,21 +225,22 @@ class RetryDeadline:
         self._deadline = deadline
         self._backoff: Backoff | None = None  # most operations need none
         self._began = session.clock()
-        self._unreachable: ClientError | None = None  # the last failure, at an advertised address
 
     def __enter__(self) -> RetryDeadline:
         return self
 
-    def __exit__(self, _kind: object, error: object, _trace: object) -> None:
+    def __exit__(self, *_: object) -> None:
         self._session.waits.finish(self._what)
-        if self._unreachable is not None and isinstance(error, BrokerUnreachableError):
-            raise self._unreachable  # the last metadata request merely ran out of time
 
-    def pause(self, failure: ClientError) -> Pause:
-        """The pause after an attempt that failed.
+    def pause(self, failure: ClientError) -> Operation[None]:
+        """Wait after an attempt that failed.
+
+        An attempt that began at the deadline would time out, which would hide this failure and
+        make the outcome of a write unknown. A failure that is not retriable still gets that
+        attempt, because the caller has yet to confirm it.
 
         Raises:
-            ClientError: the failure, if the deadline has passed.
+            ClientError: the failure, at the deadline, if no time is left for another attempt.
         """
         left_s = self._deadline - self._session.clock()
         if left_s <= 0:
@@ -250,9 +251,10 @@ class RetryDeadline:
         self._session.waits.record(self._what, reason, self._began)
         self._backoff = self._backoff or self._session.backoff()
         pause_s = min(self._backoff.next_wait_s(), left_s)
-        is_last = left_s - pause_s <= _LAST_CHECK_S
-        self._unreachable = failure if is_last and ADVERTISED_NOTE in str(failure) else None
-        return Pause(pause_s)
+        if failure.retriable and left_s - pause_s <= _LAST_CHECK_S:
+            yield Pause(left_s)
+            raise failure
+        yield Pause(pause_s)
 
 
 class WriteOutcome:
@@ -376,7 +378,7 @@ def request_any(
                 raise CertificateRefusedError(refusals)
             wait_limit_s *= 2
             session.attempt_s = min(2 * session.attempt_s, FAILOVER_S)
-            yield retry.pause(BrokerUnreachableError(reasons))
+            yield from retry.pause(BrokerUnreachableError(reasons))
 
 
 def request_one(
@@ -560,7 +562,7 @@ def leader(session: Session, where: TopicPartition, deadline: float) -> Operatio
             node = session.cluster.leader(where)
             if node is not None:
                 return session.cluster.brokers[node]
-            yield retry.pause(NotLeaderError(ErrorCode.LEADER_NOT_AVAILABLE, str(where)))
+            yield from retry.pause(NotLeaderError(ErrorCode.LEADER_NOT_AVAILABLE, str(where)))
 
 
 def group_by_leader(
@@ -668,4 +670,4 @@ def request_leader(
                 on_failure()
             if retries_max is not None and attempts > retries_max:
                 raise failure
-            yield retry.pause(failure)
+            yield from retry.pause(failure)

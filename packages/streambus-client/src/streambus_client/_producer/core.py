@@ -611,7 +611,7 @@ def send_idempotent(
                     raise
                 sequencer.on_rejected(record.where, error.code)
                 stamp, record = None, record._replace(maybe_written=False)
-                yield retry.pause(error)
+                yield from retry.pause(error)
             else:
                 if warning := late_retry_warning(record.where, stamp, session.clock() - began_s):
                     session.warn(warning)
@@ -659,7 +659,7 @@ def new_sequencer(
             failure = error_for(response.error, "a producer id", response.detail or "")
             if not failure.retriable:
                 raise failure
-            yield retry.pause(failure)
+            yield from retry.pause(failure)
 
 
 def produce_error_code(response: ProduceResponse) -> tuple[int, str | None]:

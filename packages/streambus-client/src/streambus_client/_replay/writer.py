@@ -102,7 +102,7 @@ class ReplayWriter:
                 except PartitionLostError as error:
                     failure = error
                 if where not in self._membership.claims:
-                    yield retry.pause(failure)
+                    yield from retry.pause(failure)
         return self._membership.claims[where]
 
     def abandon(self, claim: Claim) -> None:

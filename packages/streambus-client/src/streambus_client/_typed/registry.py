@@ -299,4 +299,4 @@ def _call(session: Session, method: str, path: str, body: Any, deadline: float) 
                     error.retriable = error.error_code in _TRANSIENT_CODES
                 if not error.retriable:
                     raise
-                yield retry.pause(error)
+                yield from retry.pause(error)
