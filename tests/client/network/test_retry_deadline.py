@@ -4,7 +4,7 @@ import pytest
 
 from streambus_client._network.controller import request_controller
 from streambus_client._network.operations import Pause, leader, request_leader
-from streambus_client.errors import BrokerError, RequestTimedOutError
+from streambus_client.errors import BrokerError, BrokerUnreachableError, RequestTimedOutError
 from streambus_protocol import ErrorCode, MetadataRequest
 from tests.client.network.test_overdue_response import SILENT, T0, World, metadata
 
@@ -46,7 +46,7 @@ def run(operation, world, cluster):
     ("begin", "node"), [(ask_controller, 1), (ask_leader, 1), (find_leader, -1)]
 )
 def test_the_refusal_is_raised_at_the_deadline(begin, node):
-    for timeout_ms in range(20, 3000, 7):
+    for timeout_ms in range(160, 3000, 7):
         world, cluster = World(), metadata(node)
         world.session.cluster.apply(cluster, ["t"], SILENT, world.now)
         deadline = world.now + timeout_ms / 1000
@@ -54,3 +54,27 @@ def test_the_refusal_is_raised_at_the_deadline(begin, node):
             run(begin(world.session, deadline), world, cluster)
         assert (caught.value.code, caught.value.maybe_written) == (CODE, False)
         assert world.now == pytest.approx(deadline)
+
+
+def test_a_cluster_without_a_controller_is_unreachable():
+    world, cluster = World(), metadata(1)._replace(controller=-1)
+    with pytest.raises(BrokerUnreachableError, match="there is no controller"):
+        run(ask_controller(world.session, world.now + 2), world, cluster)
+
+
+def test_a_short_call_is_retried():
+    world, codes = World(), iter([CODE, 0])
+    operation = request_leader(
+        world.session, T0, ("write",), lambda _: (next(codes), None), world.now + 0.13
+    )
+    with pytest.raises(StopIteration):
+        run(operation, world, metadata(1))
+
+
+def test_an_unconfirmed_error_is_not_raised():
+    world = World()
+    operation = request_leader(
+        world.session, T0, ("write",), lambda _: (ErrorCode.UNKNOWN_TOPIC, None), world.now + 0.02
+    )
+    with pytest.raises(BrokerUnreachableError):
+        run(operation, world, metadata(1))

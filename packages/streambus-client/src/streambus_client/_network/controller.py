@@ -19,6 +19,7 @@ from streambus_client._network.operations import (
     response_timeout_s,
 )
 from streambus_client.errors import (
+    BrokerUnreachableError,
     ClientError,
     error_for,
 )
@@ -106,5 +107,7 @@ def request_controller(
                     uncertain |= is_sent
             if not failure.retriable:
                 raise failure
+            if failure.code == ErrorCode.NOT_CONTROLLER:
+                failure = BrokerUnreachableError({"the controller": str(failure)})
             session.cluster.controller = NO_NODE
             yield from retry.pause(failure)

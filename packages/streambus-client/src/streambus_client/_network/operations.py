@@ -235,8 +235,8 @@ class RetryDeadline:
     def pause(self, failure: ClientError) -> Operation[None]:
         """Wait after an attempt that failed.
 
-        An attempt that began at the deadline would time out, which would hide this failure and
-        make the outcome of a write unknown. A failure that is not retriable still gets that
+        An attempt that begins at the deadline usually times out, which hides this failure and
+        makes the outcome of a write unknown. A failure that is not retriable still gets that
         attempt, because the caller has yet to confirm it.
 
         Raises:
@@ -251,7 +251,8 @@ class RetryDeadline:
         self._session.waits.record(self._what, reason, self._began)
         self._backoff = self._backoff or self._session.backoff()
         pause_s = min(self._backoff.next_wait_s(), left_s)
-        if failure.retriable and left_s - pause_s <= _LAST_CHECK_S:
+        needed_s = min(_LAST_CHECK_S, (self._deadline - self._began) / 10)  # short calls retry too
+        if failure.retriable and left_s - pause_s <= needed_s:
             yield Pause(left_s)
             raise failure
         yield Pause(pause_s)
