@@ -104,8 +104,13 @@ class Driver:
             self.position = source.reset(self.position, Reset(action, tables))
         return self
 
+    def forget_defaults(self):
+        """Reduce the position to what 0.9.0 stores."""
+        del self.position["defaults"]
+
     def forget_extension(self):
         """Reduce the position to what 0.8.0 stores."""
+        self.forget_defaults()
         for each in ("extension", "lineage", "outbox", "horizon", "restarts", "suspended"):
             del self.position[each]
         for table in self.position["tables"].values():

@@ -78,6 +78,7 @@ class Members:
     ) -> None:
         self._settings, self._context, self._connection = settings, context, connection
         self._publication, self._position = publication, position
+        self._choices = settings.choices(position.defaults)
         self._dropped: set[Place] = set()
         self._dropped_lsn = 0
         self._compared: object = None
@@ -243,7 +244,7 @@ class Members:
             member.uncopied += drift.added
             return
         is_repairable = member.missed in (None, "emptied", "detach")
-        is_wanted = settings.snapshot and settings.snapshot_on_change and is_repairable
+        is_wanted = settings.snapshot and self._choices.snapshot_on_change and is_repairable
         if name in position.pending or (is_wanted and table.layout.key and self._can_copy(table)):
             self._copy_again(name, replace(member))
         else:
@@ -251,7 +252,7 @@ class Members:
 
     def _repair(self) -> None:
         settings = self._settings
-        if not (self.can_replace and settings.snapshot and settings.snapshot_on_change):
+        if not (self.can_replace and settings.snapshot and self._choices.snapshot_on_change):
             return
         for name, member in self._position.tables.items():
             table = self._publication.tables.get(name)

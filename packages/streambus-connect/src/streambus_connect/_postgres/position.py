@@ -9,6 +9,7 @@ from msgspec import Struct, field
 from msgspec.structs import replace
 
 from streambus_connect._postgres.pgoutput import Begin, Change, format_lsn, parse_lsn
+from streambus_connect._postgres.settings import NEWEST, PostgresSettings, Release
 from streambus_connect._rows.tables import snapshot_remedy
 from streambus_connect.errors import FatalError, GapError
 
@@ -16,7 +17,6 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from streambus_connect._plugin import Context, Json
-    from streambus_connect._postgres.settings import PostgresSettings
 
 Place = tuple[int, int]
 """A table's OID, and a column's number or 0."""
@@ -199,6 +199,7 @@ class Position(Struct, kw_only=True):
 
     Attributes:
         extension: The version of the members that 0.8.0 ignores and drops; 0 if it has done so.
+        defaults: The release whose default settings apply. Releases before 0.10.0 drop it.
         system: The server's system identifier.
         timeline: The timeline to which the LSNs belong.
         publication: The publication's OID.
@@ -220,6 +221,7 @@ class Position(Struct, kw_only=True):
 
     version: Literal[1] = 1
     extension: Literal[0, 1] = 0
+    defaults: Release = NEWEST
     system: str
     timeline: int
     publication: int
@@ -292,6 +294,8 @@ def parse_position(stored: Json) -> Position | DebeziumOffset | None:
     """Validate a checkpoint, or the setting ``initial_position``."""
     try:
         if not isinstance(stored, dict) or "debezium" not in stored:
+            if isinstance(stored, dict):
+                stored = {"defaults": "0.9.0" if stored.get("extension") else "0.8.0"} | stored
             return None if stored is None else msgspec.convert(stored, Position, str_keys=True)
         offset = msgspec.convert(stored["debezium"], DebeziumOffset, strict=False)
     except msgspec.ValidationError as error:
@@ -311,7 +315,8 @@ def extension_of(position: Json) -> Json:
     """What a second upgrade needs of the members that 0.8.0 drops."""
     if not isinstance(position, dict) or not position.get("extension"):
         return {} if position is None else None
-    return {x: position[x] for x in ("system", "tables", "lineage", "checksummed")}
+    members = "system", "tables", "lineage", "checksummed", "defaults"
+    return {x: position[x] for x in members if x in position}
 
 
 def with_extension(position: Json, extension: Json) -> Json:
@@ -338,6 +343,7 @@ def with_extension(position: Json, extension: Json) -> Json:
         "tables": tables,
         "lineage": lineage,
         "checksummed": extension["checksummed"],
+        "defaults": extension.get("defaults", "0.9.0"),
     }
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 import zlib
 from dataclasses import dataclass, field
-from typing import Literal
+from typing import Literal, NamedTuple
 
 from psycopg import ProgrammingError
 from psycopg.conninfo import conninfo_to_dict
@@ -15,6 +15,25 @@ from streambus_connect.errors import ConfigError
 
 OutboxColumn = Literal["id", "aggregatetype", "aggregateid", "payload"]
 _UNWRAP_FIELD = r"op|(source\.)?(ts_[mun]s|connector|name|snapshot|db|schema|table|txId|lsn)"
+
+Release = Literal["0.8.0", "0.9.0", "0.10.0"]
+"""The releases that differ in their `Choices`."""
+NEWEST: Release = "0.10.0"
+
+
+class Choices(NamedTuple):
+    """The settings whose defaults depend on the release that has run a position."""
+
+    snapshot_on_change: bool
+    withhold_new_columns: bool
+    guess_copies: bool
+
+
+_DEFAULTS: dict[Release, Choices] = {
+    "0.8.0": Choices(snapshot_on_change=False, withhold_new_columns=False, guess_copies=False),
+    "0.9.0": Choices(snapshot_on_change=True, withhold_new_columns=True, guess_copies=True),
+    "0.10.0": Choices(snapshot_on_change=True, withhold_new_columns=True, guess_copies=False),
+}
 
 
 def matches(name: str, *patterns: str) -> bool:
@@ -51,10 +70,11 @@ class PostgresSettings:
     exclude_columns: tuple[str, ...] = ()
     key_columns: tuple[str, ...] = ()
     withhold_new_columns: bool = True
+    guess_copies: bool | None = None
     slot: str | None = None
     publication: str | None = None
     snapshot: bool = True
-    snapshot_on_change: bool = True
+    snapshot_on_change: bool | None = None
     topic_prefix: str | None = None
     decimals: Literal["string", "precise", "double"] = "string"
     times: Literal["isostring", "adaptive", "adaptive_time_microseconds", "connect"] = "isostring"
@@ -100,6 +120,11 @@ class PostgresSettings:
         for each in self.unwrap_fields:
             if not re.fullmatch(_UNWRAP_FIELD, each):
                 raise ConfigError("unwrap_fields", f"has {each!r}", remedy=f"use {_UNWRAP_FIELD}")
+
+    def choices(self, release: Release) -> Choices:
+        """The stated choices, and a release's defaults for the others."""
+        stated = {x: value for x in Choices._fields if (value := getattr(self, x)) is not None}
+        return _DEFAULTS[release]._replace(**stated)
 
     def is_outbox(self, table: str) -> bool:
         """Whether ``schema.table`` is an outbox."""

@@ -38,7 +38,7 @@ from streambus_connect._postgres.position import (
 )
 from streambus_connect._postgres.publication import Publication
 from streambus_connect._postgres.reader import Reader
-from streambus_connect._postgres.settings import PostgresSettings, matches
+from streambus_connect._postgres.settings import NEWEST, PostgresSettings, matches
 from streambus_connect._postgres.slot import Slot
 from streambus_connect._rows.tables import SnapshotEvents, TableSource
 from streambus_connect.errors import ConfigError, FatalError, GapError, OutageError
@@ -67,6 +67,7 @@ class PostgresSource(TableSource):
     def __init__(self, settings: PostgresSettings, context: Context) -> None:
         super().__init__(settings, context)
         self._stack = ExitStack()
+        self._defaults = NEWEST
 
     @cached_property
     def _connection(self) -> Connection:
@@ -89,6 +90,7 @@ class PostgresSource(TableSource):
     def _adopt(self, stored: Position | DebeziumOffset | None) -> None:
         """Select tables and columns by the exclusions that a position has followed."""
         if isinstance(stored, Position):
+            self._defaults = stored.defaults  # a reset keeps them
             self._publication.adopt(stored)
 
     def open(self, position: Json | None) -> None:
@@ -166,6 +168,7 @@ class PostgresSource(TableSource):
         self._publication.create()
         position = Position(
             extension=1,
+            defaults=self._defaults,
             system=history.system,
             timeline=history.timeline,
             publication=self._publication.oid,
