@@ -1,10 +1,10 @@
-"""Unpublished values stay unpublished in a new column, and under a permitted name."""
+"""With guess_copies, unpublished values stay so in a new column, and under a permitted name."""
 
 import json
 
 import pytest
 
-from streambus_connect._postgres import repeats
+from streambus_connect._postgres.guesses import repeats
 from tests.connect.postgres.driver import events
 
 EXCLUDED = {"exclude_columns": ("public.pay.card",)}
@@ -73,6 +73,7 @@ def shop(shop):
         " insert into pay values (1, 'hush-4111-1111', 'an ordinary note');"
         " create table other (id int primary key); insert into other values (1)"
     )
+    shop.settings["guess_copies"] = True
     return shop
 
 

@@ -48,6 +48,7 @@ def shop(shop):
 
 @pytest.mark.parametrize("name", MIGRATIONS)
 def test_column_stays_excluded(shop, name):
+    shop.settings["guess_copies"] = name == "copy with another column name"
     records = shop.open(publication="everything", exclude_columns=("public.pay.card",)).drain()
     shop.sql(*MIGRATIONS[name])
     records += shop.open().drain()
@@ -58,6 +59,7 @@ def test_column_stays_excluded(shop, name):
 
 @pytest.mark.parametrize("name", ["table", "dropped table", "detach", "copy", "dropped copy"])
 def test_table_stays_excluded(shop, name):
+    shop.settings["guess_copies"] = "copy" in name
     shop.open(publication="everything", exclude_tables=("public.pay",)).drain()
     shop.sql(*MIGRATIONS[name], "insert into other values (7)")
     assert ids(shop.drain() + shop.open().drain()) == [7]
@@ -181,7 +183,7 @@ def test_partition_with_an_excluded_name_still_belongs_to_its_root(shop):
 )
 def test_older_table_that_is_filled_for_a_swap_reveals_nothing(shop, name, settings):
     shop.sql(f"create table {name} (like pay including all)")
-    shop.open(**settings).drain()
+    shop.open(**settings, guess_copies=True).drain()
     shop.sql(f"insert into {name} table pay")
     assert "hush" not in repr(shop.drain())
     assert shop.states() == [(f"public.{name}", "withheld", "excluded")]
@@ -198,7 +200,7 @@ def test_older_table_that_is_filled_for_a_swap_reveals_nothing(shop, name, setti
     ],
 )
 def test_migration_before_the_first_start_after_an_upgrade_reveals_nothing(shop, name, settings):
-    shop.open(**settings).drain()
+    shop.open(**settings, guess_copies=True).drain()
     shop.forget_extension()
     shop.sql(*MIGRATIONS[name], "insert into other values (7)")
     records = shop.open().drain()
@@ -213,8 +215,8 @@ def test_new_column_beside_an_excluded_one_is_published_on_request(shop):
 
 
 def test_unrelated_table_and_lifted_exclusion_are_published(shop):
-    shop.open(exclude_columns=("public.pay.card",)).drain()
     shop.sql("create table deck (id int primary key, card text, suit text)")
+    shop.open(exclude_columns=("public.pay.card",)).drain()
     shop.sql("insert into deck values (1, 'ace')")
     assert events(shop.open().drain())[0]["after"]["card"] == "ace"
     assert events(shop.open(exclude_columns=()).drain())[0]["after"]["card"] == "hush"

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 from streambus_connect._plugin import Finding
 from streambus_connect._postgres.catalog import read_definition
-from streambus_connect._postgres.settings import PostgresSettings, is_name, matches
+from streambus_connect._postgres.settings import PostgresSettings, Release, is_name, matches
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -51,6 +51,28 @@ def slot_findings(connection: Connection, needed: int) -> Iterator[Finding]:
     if "*" in connection.execute("SHOW synchronous_standby_names")[0]:
         problem = "the source counts as a synchronous standby, so commits can wait for it"
         remedy = "replace * in synchronous_standby_names with the standbys' names"
+        yield Finding(problem, remedy, is_error=False)
+
+
+def choice_findings(settings: PostgresSettings, defaults: Release) -> Iterator[Finding]:
+    """Say which defaults apply to a source that hides data, and ask for a choice."""
+    choices = settings.choices(defaults)
+    if settings.exclude_columns and settings.withhold_new_columns is None:
+        result = "waits for a decision" if choices.withhold_new_columns else "is published"
+        problem = f"withhold_new_columns is unset, so a new column beside an excluded one {result}"
+        remedy = "set withhold_new_columns = true to review such columns, or false to publish them"
+        yield Finding(problem, remedy, is_error=False)
+    if choices.guess_copies:
+        cause = "" if settings.guess_copies else ", because 0.9.0 has run this source"
+        problem = (
+            f"the deprecated guess_copies is on{cause}; it queries excluded data, and can withhold"
+            " ordinary columns"
+        )
+        remedy = "set guess_copies = false; what is withheld now stays withheld"
+        yield Finding(problem, remedy, is_error=False)
+    elif settings.guess_copies is None:
+        problem = "guess_copies is off, so a copy of excluded data under another name is published"
+        remedy = "exclude such copies by name, and confirm this with guess_copies = false"
         yield Finding(problem, remedy, is_error=False)
 
 

@@ -21,6 +21,7 @@ from streambus_connect._postgres.position import Position, parse_position
 from streambus_connect._postgres.shapes import Published
 from streambus_connect._postgres.source import PostgresSource
 from streambus_connect._postgres.values import encoding_of
+from streambus_connect._postgres.withheld import waiting_finding
 from streambus_connect._rows import comparison
 from streambus_connect._rows.changes import Row, to_json
 from streambus_connect._rows.comparison import STORAGE, SourceTable, page_ranges
@@ -98,6 +99,11 @@ class ComparedSource(PostgresSource):
         table = self._publication.tables.get(name)
         state = self._publication.pause(table) if table else None
         return Finding(state.problem, state.remedy) if state else None
+
+    def waiting_of(self, name: str) -> Finding | None:
+        """The columns of a table that wait for a decision, as of the last ``tables``."""
+        table = self._publication.tables.get(name)
+        return table and waiting_finding(self.settings, self._publication.exclusions, table)
 
     def rows(self, source: SourceTable) -> Iterator[list[Row]]:
         """Yield chunks of decoded rows. A row lacks the values that no record could hold."""

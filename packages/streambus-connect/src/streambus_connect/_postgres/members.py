@@ -7,7 +7,6 @@ Otherwise it is *stale*: it still streams, but its topic no longer adds up to th
 
 from __future__ import annotations
 
-import json
 import time
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -16,9 +15,9 @@ from msgspec.structs import replace
 from streambus_connect._plugin import Context, Finding, TableState
 from streambus_connect._postgres.catalog import has_older_rows, is_locked, read_labels
 from streambus_connect._postgres.checks import slot_findings
-from streambus_connect._postgres.repeats import take_baselines
 from streambus_connect._postgres.settings import PostgresSettings, matches
 from streambus_connect._postgres.shapes import Drift, Published
+from streambus_connect._postgres.withheld import withheld_states
 from streambus_connect._rows.tables import snapshot_remedy
 
 if TYPE_CHECKING:
@@ -121,8 +120,7 @@ class Members:
         for cursor in (position.cursor, position.suspended):
             if cursor and self.can_replace and cursor.table not in self.copying():
                 cursor.order = ""  # its marker becomes `abandoned`, so the copy starts over
-        if publication.exclusions.hide_anything and settings.withhold_new_columns:
-            take_baselines(self._connection, publication)
+        publication.exclusions.guesses.refresh()
         self._compare_shapes()
         self._repair()
         position.horizon = int(horizon)
@@ -292,17 +290,5 @@ class Members:
                 is_error = reason not in ("detach", "emptied")
                 code = "truncate" if reason == "emptied" else reason
                 yield TableState(name, "stale", code, problem.format(name), remedy, is_error)
-        for each in self._publication.tables.values():
-            for number, name in self._publication.exclusions.history.withheld(each):
-                entries = [*self._settings.columns, f"{name}#{number}"]
-                listed = json.dumps(entries, ensure_ascii=False)
-                problem = f"{name} is not published, because it may hold an unpublished column"
-                remedy = f"add it to exclude_columns, or publish it with columns = {listed}"
-                yield TableState(each.name, "withheld", "unpublished", problem, remedy)
         for each in self._publication.outermost:
-            for number, name, origin in self._publication.exclusions.withheld(each):
-                key = "columns" if number else "tables"
-                listed = json.dumps([*getattr(self._settings, key), name], ensure_ascii=False)
-                problem = f"{name} is not published, because it may hold the excluded {origin}"
-                remedy = f"add it to exclude_{key}, or publish it with {key} = {listed}"
-                yield TableState(each.name, "withheld", "excluded", problem, remedy, is_error=False)
+            yield from withheld_states(self._settings, self._publication.exclusions, each)

@@ -129,6 +129,8 @@ class Baseline(Struct, array_like=True):
 class Columns(Struct, array_like=True):
     """What a position stores about a table's columns, if the settings hide anything.
 
+    Only ``guess_copies`` fills ``unchecked`` and the members after ``unpublished``.
+
     Attributes:
         is_new: Whether the table was created after the first look at the catalog.
         width: The highest column number so far.
@@ -175,6 +177,7 @@ class Lineage(Struct, omit_defaults=True):
         patterns: A checksum of the settings that select columns; None before the first look.
         renamed: The permitted names under which ``history`` withholds columns.
         named: The checksums of the exact names in ``columns`` that some column has had.
+        waiting: The columns in ``origins`` that no setting has excluded; None in 0.9.0.
     """
 
     origins: dict[str, list[Place]] = field(default_factory=dict)
@@ -188,6 +191,7 @@ class Lineage(Struct, omit_defaults=True):
     patterns: int | None = None
     renamed: list[str] = field(default_factory=list)
     named: list[int] = field(default_factory=list)
+    waiting: list[Place] | None = None
 
     def by_name(self) -> Lineage:
         """The part that remains valid in a database with other OIDs."""

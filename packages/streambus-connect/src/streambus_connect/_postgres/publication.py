@@ -13,18 +13,26 @@ from typing import TYPE_CHECKING
 from msgspec import Struct
 
 from streambus_connect._plugin import Context, Finding, TableState
-from streambus_connect._postgres.catalog import read_altered, read_definition, read_layouts
+from streambus_connect._postgres.catalog import read_definition, read_layouts
 from streambus_connect._postgres.connection import Connection, identifier, quote
 from streambus_connect._postgres.exclusions import Exclusions
 from streambus_connect._postgres.position import Lineage, Position, gap_error
 from streambus_connect._postgres.records import outbox_columns
-from streambus_connect._postgres.settings import PostgresSettings, default_name, is_name, matches
+from streambus_connect._postgres.settings import (
+    NEWEST,
+    PostgresSettings,
+    Release,
+    default_name,
+    is_name,
+    matches,
+)
 from streambus_connect._postgres.tables import Table, read_tables
 from streambus_connect._rows.tables import snapshot_remedy, topic_suffix
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Callable, Iterator
 
+    from streambus_connect._postgres.guesses.interface import Guesses
     from streambus_connect._postgres.shapes import Layout
 
 _STATE = """
@@ -69,7 +77,11 @@ class Publication:
     """
 
     def __init__(
-        self, settings: PostgresSettings, context: Context, connection: Connection
+        self,
+        settings: PostgresSettings,
+        context: Context,
+        connection: Connection,
+        guesses: Callable[[Publication], Guesses],
     ) -> None:
         self._settings, self._context, self._connection = settings, context, connection
         self._slot = slot = settings.slot or default_name(context.name)
@@ -80,17 +92,24 @@ class Publication:
         self._layouts: dict[tuple[int, str], Layout] = {}  # by OID and revision
         self._position: Position | None = None
         self._plain: set[str] = set()  # a table keeps its topic while a reset adds it again
-        self.exclusions = Exclusions(settings, Lineage())
+        self._guesses = guesses
+        self._continue(Lineage(), NEWEST)
         self.checksummed: list[str] = []
         self.load()
 
+    def _continue(self, lineage: Lineage, defaults: Release) -> None:
+        self.exclusions = Exclusions(self._settings, lineage, defaults)
+        if self._settings.choices(defaults).guess_copies:
+            self.exclusions.guesses = self._guesses(self)
+
     def adopt(self, position: Position) -> None:
         """Continue the lineage of a position, which each ``load`` then updates."""
-        self._position, self.exclusions = position, Exclusions(self._settings, position.lineage)
+        self._position = position
+        self._continue(position.lineage, position.defaults)
         if not position.extension and position.lineage.seen is None and self.exclusions.are_used:
             members = {each.oid for each in position.tables.values()}
-            tables = self._read_tables()
-            self.exclusions.suspect(tables, members, read_altered(self._connection, self._slot))
+            self.exclusions.on_upgrade(tables := self._read_tables(), members)
+            self.exclusions.guesses.on_upgrade(tables, members, self._slot)
         position.upgrade(self._settings)
         self.checksummed = position.checksummed
         self.load()

@@ -25,7 +25,6 @@ from streambus_connect._plugin import Context, Limits, Snapshot, SourceRecord
 from streambus_connect._postgres.catalog import (
     is_partition,
     read_definition,
-    read_layouts,
     read_types,
 )
 from streambus_connect._postgres.definitions import Definitions
@@ -40,7 +39,6 @@ from streambus_connect._postgres.pgoutput import (
     Truncate,
 )
 from streambus_connect._postgres.position import Backlog
-from streambus_connect._postgres.probes import Probe
 from streambus_connect._postgres.records import (
     Batch,
     OutboxFormat,
@@ -59,6 +57,7 @@ if TYPE_CHECKING:
 
     from streambus_connect._postgres.catalog import Definition
     from streambus_connect._postgres.connection import Connection
+    from streambus_connect._postgres.guesses.interface import RowCheck
     from streambus_connect._postgres.position import Position
     from streambus_connect._postgres.publication import Publication
     from streambus_connect._postgres.settings import PostgresSettings
@@ -93,7 +92,7 @@ class Reader:
         self._publication, self._slot, self._position = publication, slot, position
         self.members = Members(settings, context, connection, publication, position)
         self._formats: dict[int, TableFormat | OutboxFormat | None] = {}
-        self._probes: dict[int, Probe] = {}  # of the formats that may contain copies
+        self._probes: dict[int, RowCheck] = {}  # of the formats that may contain copies
         self._copies: dict[int, set[str]] = {}  # the columns that they have found
         self._topics: dict[str, str] = {}
         self._tables: dict[str, TableId] = {}  # by topic
@@ -412,12 +411,8 @@ class Reader:
         is_unseen = not table and self._settings.exclude_tables
         if (is_guarded or is_unseen) and is_partition(self._connection, relation.oid):
             self._reconcile()  # its new root gets its exclusions
-        elif (
-            table
-            and self._publication.exclusions.history.of(table.oid).versions
-            and read_layouts(self._connection, [table.oid]) != {table.oid: table.layout}
-        ):
-            self._reconcile()  # a column may have been rewritten from an unpublished one
+        elif table and self._publication.exclusions.guesses.needs_catalog(table):
+            self._reconcile()
 
     def _on_first_change(self, oid: int, described: Relation) -> None:
         """A change names only the root, but the server describes a partition before its first."""
@@ -466,8 +461,8 @@ class Reader:
         if (hidden := self._hidden(name, relation, definition)) is None:
             return None
         hidden |= self._copies.get(relation.oid, set())
-        probe = Probe(settings, connection, self._publication, relation, definition, hidden)
-        self._probes[relation.oid] = probe
+        if probe := self._publication.exclusions.guesses.probe(relation, definition, hidden):
+            self._probes[relation.oid] = probe
         key = hidden.intersection(definition.key_of(relation))
         if self._publication.exclusions.revealed(name, key):
             self.members.miss(name, "omitted")
@@ -505,9 +500,9 @@ class Reader:
             self._publication.exclusions,
             self._publication.catalog.get(relation.oid),
         )
-        sent = [each.name for each in relation.columns]
+        sent = {each.name: each.type_oid for each in relation.columns}
         fields = [
-            Field(each.number, each.name)
+            Field(each.number, each.name, each.type_oid)
             for each in definition.columns
             if each.name in sent or not (each.generated or (table and not table.lists(each.name)))
         ]
@@ -516,7 +511,8 @@ class Reader:
             self.members.miss(name, "alter")  # the column was hidden only because of a doubt
         if hidden is None or table or name in self._position.tables:
             return hidden
-        doubtful = exclusions.hidden_in_unseen(relation.oid, name, sent)
+        if (doubtful := exclusions.guesses.hidden_in_unseen(relation)) is not None:
+            doubtful |= exclusions.namesakes(name, sent)
         if doubtful is None or doubtful - hidden:
             self._context.warn(f"the dropped {name} may have held excluded data, which is omitted")
         return None if doubtful is None else hidden | doubtful

@@ -31,8 +31,6 @@ if TYPE_CHECKING:
     from streambus_connect._postgres.catalog import Definition, Type
 
 _encode = msgspec.json.Encoder().encode
-_DISTINCTIVE_LENGTH = 8
-"""Shorter texts are often equal by chance."""
 _TIMES = fields(ts_ms="int64?", ts_us="int64?", ts_ns="int64?")
 _SOURCE = [
     *fields(version="string", connector="string", name="string", ts_ms="int64", snapshot="string?"),
@@ -206,18 +204,8 @@ class TableFormat:
         except ValueError as error:
             raise ValueError(f"column {name}: {error}") from None
         for name in self._hidden:
-            text = values.pop(name)
-            if type(text) is str and len(text) >= _DISTINCTIVE_LENGTH and text in values.values():
-                self._warn_of_copies(name, text, values)
+            del values[name]
         return values
-
-    def _warn_of_copies(self, hidden: str, text: str, values: dict[str, Json]) -> None:
-        """An application may write a value twice on purpose, so the row is still published."""
-        for name in (x for x in values if values[x] == text and x not in self._hidden):
-            self._warn(
-                f"{self.name}.{name} has published a value of the unpublished column {hidden};"
-                " unless that is intended, add it to exclude_columns"
-            )
 
     def _ending(self, now: bytes, row: Row, values: dict[str, Json]) -> bytes:
         """Name the unchanged columns if a real value looks like the placeholder for one."""

@@ -69,7 +69,7 @@ class PostgresSettings:
     columns: tuple[str, ...] = ("*",)
     exclude_columns: tuple[str, ...] = ()
     key_columns: tuple[str, ...] = ()
-    withhold_new_columns: bool = True
+    withhold_new_columns: bool | None = None
     guess_copies: bool | None = None
     slot: str | None = None
     publication: str | None = None

@@ -22,7 +22,6 @@ from streambus_connect._postgres.catalog import (
 from streambus_connect._postgres.connection import Connection, identifier, quote
 from streambus_connect._postgres.pgoutput import Change, Relation, copied_row
 from streambus_connect._postgres.position import Cursor, Position
-from streambus_connect._postgres.probes import Probe
 from streambus_connect._postgres.records import (
     Batch,
     OutboxFormat,
@@ -97,7 +96,6 @@ class Round:
         self._connection = Connection(settings, replication=True)
         self._exclusions, self._members = publication.exclusions, dict(position.tables)
         self._topic, self._can_replace = publication.topic, False
-        self._probe = partial(Probe, settings, catalog, publication)
         self.lsn = 0
         self.streamed: set[tuple[int, str | None]] = set()
 
@@ -213,15 +211,15 @@ class Round:
             definition,
             types,
         )
-        probe = self._probe(relation, definition, hidden)
-        hidden |= probe.stored_copies()
+        if probe := self._exclusions.guesses.probe(relation, definition, hidden):
+            hidden |= probe.stored_copies()
         if self._exclusions.revealed(table.name, hidden.intersection(key)):
             raise OutageError(f"{table.name} had another key, so its copy needs a newer snapshot")
         form = format_without(hidden)
 
         def add_checked(batch: Batch, change: Change, stamp: bytes) -> None:
             nonlocal form
-            if probe.is_needed and (found := probe.copies(change)):
+            if probe and probe.is_needed and (found := probe.copies(change)):
                 hidden.update(found)
                 form = format_without(hidden)
                 if self._exclusions.revealed(table.name, found.intersection(key)):
@@ -233,7 +231,7 @@ class Round:
         facts = [
             (x.name, x.type_oid, x.modifier, x.collation, types[x.name].labels) for x in ordered
         ]
-        add = add_checked if probe.is_needed else form.add
+        add = add_checked if probe and probe.is_needed else form.add
         return self._copy_rows(table, batch, types, key, ascii(facts), add)
 
     def _abandon(self, table: Table) -> None:

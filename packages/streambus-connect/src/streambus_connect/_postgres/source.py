@@ -11,7 +11,7 @@ Rules:
 from __future__ import annotations
 
 from contextlib import ExitStack, closing, suppress
-from functools import cached_property
+from functools import cached_property, partial
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -25,8 +25,14 @@ from streambus_connect._plugin import (
     Reset,
     SourceRecord,
 )
-from streambus_connect._postgres.checks import column_findings, server_findings, slot_findings
+from streambus_connect._postgres.checks import (
+    choice_findings,
+    column_findings,
+    server_findings,
+    slot_findings,
+)
 from streambus_connect._postgres.connection import Connection, UndefinedObjectError
+from streambus_connect._postgres.guesses.copies import CopyGuesses
 from streambus_connect._postgres.members import Members
 from streambus_connect._postgres.position import (
     DebeziumOffset,
@@ -79,7 +85,8 @@ class PostgresSource(TableSource):
 
     @cached_property
     def _publication(self) -> Publication:
-        return Publication(self.settings, self.context, self._connection)
+        source = self.settings, self.context, self._connection
+        return Publication(*source, partial(CopyGuesses, *source))
 
     def close(self) -> None:
         self._stack.close()
@@ -187,6 +194,8 @@ class PostgresSource(TableSource):
             self._adopt(stored)
             yield from dict.fromkeys(self._publication.findings())
             yield from self._column_findings()
+            if self._publication.exclusions.hide_anything:
+                yield from choice_findings(self.settings, self._defaults)
             if isinstance(stored, Position):
                 for each in self._members(stored).states():
                     yield Finding(each.problem, each.remedy, is_error=False)

@@ -14,19 +14,26 @@ from hashlib import sha256
 from typing import TYPE_CHECKING, NamedTuple
 
 from streambus_connect._postgres.catalog import read_definition
-from streambus_connect._postgres.columns import COMMON_TYPES, UNSAMPLED_TYPES
 from streambus_connect._postgres.connection import identifier
 from streambus_connect._postgres.exclusions import WHOLE, possible_names
-from streambus_connect._postgres.fragments import MATCHES_MIN, has_fragments
-from streambus_connect._postgres.repeats import LENGTH_MIN, SHORT_NUMBER, TEXT_LENGTH_MIN, Repeats
+from streambus_connect._postgres.guesses.candidates import COMMON_TYPES, UNSAMPLED_TYPES, Candidates
+from streambus_connect._postgres.guesses.fragments import MATCHES_MIN, has_fragments
+from streambus_connect._postgres.guesses.repeats import (
+    LENGTH_MIN,
+    SHORT_NUMBER,
+    TEXT_LENGTH_MIN,
+    Repeats,
+)
+from streambus_connect._postgres.guesses.resemblance import Resemblance
 from streambus_connect.errors import OutageError
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterator
 
+    from streambus_connect._plugin import Context
     from streambus_connect._postgres.catalog import Definition
     from streambus_connect._postgres.connection import Connection
-    from streambus_connect._postgres.pgoutput import Change, Relation
+    from streambus_connect._postgres.pgoutput import Change, Relation, Row
     from streambus_connect._postgres.publication import Publication
     from streambus_connect._postgres.settings import PostgresSettings
     from streambus_connect._postgres.tables import Table
@@ -35,6 +42,7 @@ _VALUES_MAX = 3
 """After so many distinct values without a match, a column is no copy."""
 _ROWS_MAX = 1_000_000
 """How many rows one search reads, in all tables together."""
+_WARNED_LENGTH_MIN = 8
 _TEXT_TYPES = (17, 25, 1042, 1043)
 _IS_READABLE = """
     SELECT has_schema_privilege(relnamespace, 'USAGE') AND NOT row_security_active(oid)
@@ -69,6 +77,7 @@ class Probe:
     def __init__(
         self,
         settings: PostgresSettings,
+        context: Context,
         connection: Connection,
         publication: Publication,
         relation: Relation,
@@ -86,16 +95,17 @@ class Probe:
         self._unsampled: dict[int, set[str]] = {}  # the values so far by index
         self._table = table = publication.catalog.get(relation.oid)
         self._repeats: Repeats | None = None
-        if not (self._exclusions.hide_anything and settings.withhold_new_columns):
+        self._candidates = history = Candidates(settings, self._exclusions)
+        self._warn, self._name = context.warn, f"{relation.schema}.{relation.table}"
+        self._omitted = [index for index, name in enumerate(self._names) if name in hidden]
+        if not history.are_compared:
             return
-        history, key = self._exclusions.history, definition.key_of(relation)
+        key = definition.key_of(relation)
         for index, each in enumerate(relation.columns):
             number = self._numbers.get(each.name, 0)  # 0 if it was renamed or dropped since
             if each.name in hidden:
                 self._hidden += [index] * (each.name not in key)
-            elif not history.is_confirmed(
-                number, f"{relation.schema}.{relation.table}.{each.name}"
-            ):
+            elif not history.is_confirmed(number, f"{self._name}.{each.name}"):
                 self._published[index] = number = number or self._renamed(each.name)
                 is_new = each.name not in self._numbers or history.is_unchecked(self._oid, number)
                 if is_new and each.type_oid not in COMMON_TYPES:
@@ -105,7 +115,7 @@ class Probe:
         self._lsn = connection.insert_lsn() if self.unchecked or self._unsampled else 0
         if table and history.of(table.oid).baselines:
             columns = relation, hidden, self._published
-            self._repeats = Repeats(connection, self._exclusions, table, *columns)
+            self._repeats = Repeats(connection, self._exclusions, history, table, *columns)
 
     def _renamed(self, name: str) -> int:
         """The number of the column that had a name in the change; 0 if it was dropped since."""
@@ -116,8 +126,7 @@ class Probe:
     @property
     def is_needed(self) -> bool:
         """Whether a further row could show a copy."""
-        has_originals = self._repeats and self._repeats.originals
-        return bool(has_originals or self.unchecked or self._unsampled)
+        return bool(self._omitted or self.unchecked or self._unsampled)
 
     def stored_copies(self) -> set[str]:
         """Exclude the columns that stored rows show to be copies, and return their names."""
@@ -131,19 +140,32 @@ class Probe:
             found |= self._exclude(indexes)
         if self._unsampled:
             found |= self._exclude(set(self._with_fragments(change)))
+        if change.new and not found:
+            self._warn_of_copies(change.new)
         return found
+
+    def _warn_of_copies(self, row: Row) -> None:
+        """An application may write a value twice on purpose, so the row is still published."""
+        for at in self._omitted:
+            if len(text := row[at] or "") >= _WARNED_LENGTH_MIN and row.count(text) > 1:
+                for index in {n for n, x in enumerate(row) if x == text}.difference(self._omitted):
+                    self._warn(
+                        f"{self._name}.{self._names[index]} has published a value of the"
+                        f" unpublished column {self._names[at]}; unless that is intended, add it"
+                        " to exclude_columns"
+                    )
 
     def _exclude(self, indexes: set[int]) -> set[str]:
         for index in indexes:
             self.unchecked.pop(index, None)
             self._unsampled.pop(index, None)
             if number := self._published.pop(index):
-                self._exclusions.on_checked(self._oid, number, "")
+                self._candidates.on_checked(self._oid, number, "")
         return {self._names[each] for each in indexes}
 
     def _with_fragments(self, change: Change) -> Iterator[int]:
         """Take a sample before each of a column's first values."""
-        history, row = self._exclusions.history, change.new or change.old or []
+        history, row = self._candidates, change.new or change.old or []
         is_current = change.op == b"r" or change.lsn >= self._lsn
         for index, seen in list(self._unsampled.items()):
             if not (text := row[index]) or text in seen:
@@ -186,7 +208,7 @@ class Probe:
                 if text in origins or (is_current and len(seen) >= _VALUES_MAX):
                     del self.unchecked[index]
                     if number := self._numbers.get(name):
-                        self._exclusions.on_checked(self._oid, number, origins.get(text))
+                        self._candidates.on_checked(self._oid, number, origins.get(text))
         return found
 
     def _originals(self) -> Iterator[_Original]:
@@ -209,7 +231,9 @@ class Probe:
 
     def _search(self, values: set[str]) -> dict[str, str]:
         """The origin of each value that may be an unpublished one."""
-        if (origin := self._exclusions.lost_origin(self._oid)) is not None:
+        if (
+            origin := Resemblance(self._settings, self._exclusions).lost_origin(self._oid)
+        ) is not None:
             return dict.fromkeys(values, origin)
         found: dict[str, str] = {}
         originals = list(self._originals())

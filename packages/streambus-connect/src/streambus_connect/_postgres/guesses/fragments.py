@@ -11,8 +11,8 @@ import re
 from typing import TYPE_CHECKING
 
 from streambus_connect._postgres.catalog import query_rows
-from streambus_connect._postgres.columns import UNSAMPLED_TYPES
 from streambus_connect._postgres.connection import identifier
+from streambus_connect._postgres.guesses.candidates import UNSAMPLED_TYPES
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Iterator

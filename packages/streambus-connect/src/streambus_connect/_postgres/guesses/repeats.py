@@ -12,10 +12,10 @@ import re
 from typing import TYPE_CHECKING
 
 from streambus_connect._postgres.catalog import is_locked, query_rows
-from streambus_connect._postgres.columns import COMMON_TYPES
 from streambus_connect._postgres.connection import identifier
 from streambus_connect._postgres.exclusions import possible_names
-from streambus_connect._postgres.fragments import always_derived, first_rows
+from streambus_connect._postgres.guesses.candidates import COMMON_TYPES, Candidates
+from streambus_connect._postgres.guesses.fragments import always_derived, first_rows
 from streambus_connect._postgres.position import Baseline
 
 if TYPE_CHECKING:
@@ -115,9 +115,9 @@ def _is_isolated(connection: Connection, table: Table, original: int, copy: int)
     return any(0 < repeats < min(rows / 2, _MIGRATION_ROWS_MIN) for rows, repeats in counts)
 
 
-def take_baselines(connection: Connection, publication: Publication) -> None:
+def take_baselines(connection: Connection, publication: Publication, history: Candidates) -> None:
     """Accept the repeats of the columns that the settings have just hidden or published."""
-    exclusions, history = publication.exclusions, publication.exclusions.history
+    exclusions = publication.exclusions
     tables = publication.tables.values()
     added = {x.oid: history.without_baseline(x, exclusions.marks(x.oid)) for x in tables}
     due = [each for each in tables if added[each.oid] or history.of(each.oid).released]
@@ -142,7 +142,8 @@ class Repeats:
 
     Args:
         connection: Shows the table's present rows.
-        exclusions: Stores the baselines and the accepted pairs.
+        exclusions: Tells excluded columns from unlisted ones.
+        history: Stores the baselines and the accepted pairs.
         table: The table in the last catalog.
         relation: The version.
         hidden: Its unpublished columns.
@@ -153,13 +154,14 @@ class Repeats:
         self,
         connection: Connection,
         exclusions: Exclusions,
+        history: Candidates,
         table: Table,
         relation: Relation,
         hidden: Collection[str],
         checked: Mapping[int, int],
     ) -> None:
         self._connection, self._table, self._checked = connection, table, checked
-        self._history, self._entry = exclusions.history, exclusions.history.of(table.oid)
+        self._history, self._entry = history, history.of(table.oid)
         sent = [each.name for each in relation.columns]
         self._identity = {at for at, name in enumerate(sent) if name in relation.identity}
         fields = [x for x in table.layout.fields if x.name in sent or not x.generated]
