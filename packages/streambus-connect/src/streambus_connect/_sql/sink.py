@@ -34,10 +34,16 @@ from streambus_connect._sql.follower import Follower, key_runs, migration_errors
 from streambus_connect._sql.migration import Migration
 from streambus_connect._sql.ownership import Owned, Ownership, hashed_names
 from streambus_connect._sql.plan import Plan, comparable
-from streambus_connect._sql.routing import source_table, table_of
+from streambus_connect._sql.routing import Route, Router, source_table
 from streambus_connect._sql.settings import SqlSettings, table_name
 from streambus_connect._sql.writer import Writer
-from streambus_connect.errors import ConflictError, FatalError, InvalidRecordError, OutageError
+from streambus_connect.errors import (
+    ConfigError,
+    ConflictError,
+    FatalError,
+    InvalidRecordError,
+    OutageError,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -149,14 +155,15 @@ class SqlSink(TableSink):
             kind = InvalidRecordError if _blames_record(error) else OutageError
             raise kind(reason) from error
 
-    def _table(
-        self, database: Database, topic: str, batches: list[RecordColumns]
-    ) -> tuple[str, ...]:
+    def _router(self, database: Database, topic: str) -> Router:
+        return Router(database, self.settings, self.context.name, topic)
+
+    def _route(self, database: Database, topic: str, batches: list[RecordColumns]) -> Route:
         if self.settings.mode == "cdc" and not self._sources.get(topic):
             self._sources[topic] = self.source_tables.get(topic) or source_table(
                 self._reader, batches
             )
-        return table_of(database, self.settings, topic, self._sources.get(topic))
+        return self._router(database, topic).find(self._sources.get(topic))
 
     def positions(self, partitions: list[TopicPartition]) -> Positions:
         """Read the offsets table."""
@@ -191,10 +198,19 @@ class SqlSink(TableSink):
         with ExitStack() as transaction:
             database = transaction.enter_context(self._session())
             database.value(f"SELECT pg_advisory_xact_lock{mode}(hashtext($1), 0)", self._offsets)
+            topics = _by_topic(batches)
+            routes = {x: self._route(database, x, records) for x, records in topics.items()}
+            for topic in {x.topic for x in new} - topics.keys():
+                with suppress(ConfigError):  # only an envelope may give a name that is short enough
+                    routes[topic] = self._route(database, topic, [])
             self._advance(database, old, new)
+            for topic, route in routes.items():
+                self._router(database, topic).store(route)
             self._unwritten = {x.topic for x in new} - {x.topic for x in old}
-            for topic, records in _by_topic(batches).items():
-                parts = self._table(database, topic, records)
+            for topic, records in topics.items():
+                parts, _, doubt = routes[topic]
+                if doubt:
+                    raise TableError(topic, doubt)
                 if topic not in self._tables:
                     self._add_table(database, topic, parts)
                 with _table_errors(self.context, topic):
@@ -209,7 +225,7 @@ class SqlSink(TableSink):
         """Find the other topics that have written a topic's table, also in other tasks."""
         values = self.context.name, topic.rpartition(".")[2]
         found = database.execute(_NAMESAKES.format(self._offsets), values).fetchall()
-        tables = {each: self._table(database, each, []) for [each] in found} | self._tables
+        tables = {each: self._route(database, each, []).parts for [each] in found} | self._tables
         for other in (x for x, each in tables.items() if each == parts and x != topic):
             for finding in check_names(self.settings, {topic: parts, other: parts}):
                 self.context.warn(f"{finding.problem}; remedy: {finding.remedy}")
@@ -300,9 +316,12 @@ class SqlSink(TableSink):
     def _whole(self, topic: str, at: Positions | None = None) -> Iterator[tuple[Database, Table]]:
         """A transaction that may scan a topic's table, and with positions delete from it."""
         with self._session() as database, database.patient():
-            table = database.describe(quoted(self._table(database, topic, []), "."))
+            if (route := self._route(database, topic, [])).doubt:
+                raise TableError(topic, route.doubt)
+            table = database.describe(quoted(route.parts, "."))
             if at is not None:
                 self._advance(database, at, at)
+                self._router(database, topic).store(route)
                 if table.has_triggers and (refusal := database.skip_triggers()):
                     raise TableError(topic, refusal)
             yield database, table
@@ -319,8 +338,10 @@ class SqlSink(TableSink):
             rows = database.execute(query, [self.context.name, topic])
             if {row[:2]: row[2:4] for row in rows} != at:
                 raise ConflictError(f"another writer has moved {topic} in {self._offsets}")
-            ownership, parts = Ownership(database, self._offsets), self._table(database, topic, [])
-            migration = Migration(database, self.settings, ownership, topic, parts)
+            ownership, route = Ownership(database, self._offsets), self._route(database, topic, [])
+            if route.doubt:
+                raise MigrationError(topic, route.doubt)
+            migration = Migration(database, self.settings, ownership, topic, route.parts)
             return self._follower.migrate(migration, topic, at, is_replaced=is_replaced)
 
     def facts(self, topic: str) -> TableFacts:
@@ -342,7 +363,8 @@ class SqlSink(TableSink):
         if not database.exists(self._offsets):
             return False
         rows = database.execute(_READ.format(self._offsets), [self.context.name]).fetchall()
-        names = [quoted(self._table(database, x, []), ".") for x in {x[0] for x in rows} - {topic}]
+        others = {each[0] for each in rows} - {topic}
+        names = [quoted(self._route(database, each, []).parts, ".") for each in others]
         query = "SELECT 1 FROM unnest($1::text[]) name WHERE to_regclass(name) = to_regclass($2)"
         return bool(database.value(query, names, table.name))
 
@@ -375,10 +397,12 @@ class SqlSink(TableSink):
         settings, topics = self.settings, _by_topic(samples)
         try:
             with self._session() as database:
-                tables = {x: self._table(database, x, topics.get(x, [])) for x in {*named, *topics}}
+                routes = {x: self._route(database, x, topics.get(x, [])) for x in {*named, *topics}}
+                tables = {x: each.parts for x, each in routes.items() if not each.doubt}
+                yield from (each.doubt for each in routes.values() if each.doubt)
                 yield from check_names(settings, tables)
                 yield from check_offsets(database, settings, _CREATE.format(self._offsets))
-            for topic in sorted({*named, *topics}):
+            for topic in sorted(tables):
                 try:
                     with self._session() as database:
                         batches = topics.get(topic, [])
