@@ -10,7 +10,7 @@ import pytest
 from streambus_connect._files.log import Log
 from streambus_connect._lake.store import STATE, Folder
 from streambus_connect.errors import ConflictError, FatalError, InvalidRecordError
-from tests.connect.lake.lakes import WHERE, Lake, ids
+from tests.connect.lake.lakes import WHERE, Lake, batch, ids
 
 DAY_MS = 86_400_000
 
@@ -138,3 +138,51 @@ def test_unreadable_state_stops_the_sink(tmp_path, content):
     state.write_bytes(saved)
     lake.write({"id": 1})
     assert lake.rows() == [{}, {"id": 1}]
+
+
+@pytest.mark.parametrize("kind", ["parquet", "jsonl"])
+@pytest.mark.parametrize(
+    ("name", "settings"),
+    [
+        ("date", {"date_folders": "date=%Y-%m-%d"}),
+        ("Hour", {"date_folders": "day=%d/HOUR=%H"}),
+        ("topic", {"path": "lake/topic={topic}"}),
+        ("region", {"path": "it's/region=eu"}),
+    ],
+)
+def test_field_that_a_folder_hides_is_reported_with_a_query(tmp_path, kind, name, settings):
+    """pola-rs/polars#17222: the folder's value wins."""
+    lake, batches = Lake(tmp_path, kind, **settings), [batch([{"id": 1}, {"id": 2, name: "own"}])]
+    [finding], sink = lake.sink().check(batches), lake.sink()
+    sink.write(batches, {}, {WHERE: (2, 0)})
+    assert sink.context.warnings == [f"{finding.problem}; remedy: {finding.remedy}"]
+    assert not finding.is_error
+    statement = finding.remedy.split("`")[1]
+    assert query(statement) == [(1, None), (2, "own")]
+    assert "own" not in str(query(statement.replace(", hive_partitioning=false", "")))
+
+
+@pytest.mark.parametrize("settings", [{"columns": {"day": "date"}}, {"text_column": "day"}])
+def test_declared_column_that_a_folder_hides_needs_no_sample(tmp_path, settings):
+    [finding] = Lake(tmp_path, "parquet", date_folders="day=%d", **settings).sink().check([])
+    assert "field day" in finding.problem
+
+
+@pytest.mark.parametrize(
+    ("kind", "settings"),
+    [
+        ("parquet", {"date_folders": "region/date=%Y"}),
+        ("jsonl", {"date_folders": "region/date=%Y"}),
+        ("delta", {"path": "region=eu/t", "partition_by": ["_date"]}),
+        ("delta", {"path": "region=eu/t", "partition_by": ["region"]}),
+    ],
+)
+def test_folder_that_hides_no_field_is_not_reported(tmp_path, kind, settings):
+    """Delta's readers take partition values from the log."""
+    sink = Lake(tmp_path, kind, metadata=["date"], **settings).sink()
+    batches = [batch([{"region": "us", "due": {"date": "x"}}])]
+    assert not list(sink.check(batches))
+    sink.write(batches, {}, {WHERE: (1, 0)})
+    assert not sink.context.warnings
+    if kind == "delta":
+        assert pl.read_delta(str(tmp_path / "region=eu/t"))["region"].to_list() == ["us"]

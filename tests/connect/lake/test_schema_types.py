@@ -80,6 +80,18 @@ def test_avro_values_keep_their_types(pipeline, tmp_path):
         assert len(list(lake.root.glob("t/*.parquet"))) == 3
 
 
+def test_without_schema_types_new_columns_are_inferred(pipeline, tmp_path):
+    at, price = (logical("long", "timestamp-micros"), NOON), (money(9, 2), Decimal("9.50"))
+    more = {"data": ("bytes", b"\xff"), "counts": ({"type": "map", "values": "long"}, {"a": 1})}
+    for lake in lakes(tmp_path, pipeline.admin):
+        lake.write(avro(pipeline.admin, 1, old=at))
+    for lake in lakes(tmp_path, pipeline.admin, schema_types=False):
+        lake.write(avro(pipeline.admin, 2, old=at, at=at, price=price, **more))
+        row = lake.rows()[1]
+        assert datetime.fromisoformat(row.pop("at")) == NOON
+        assert row == {"id": 2, "old": NOON, "price": "9.50", "data": "/w==", "counts": {"a": 1}}
+
+
 def test_stored_and_declared_types_precede_an_evolving_schema(pipeline, tmp_path):
     admin, old, new = pipeline.admin, (money(3, 1), Decimal("9.5")), (money(3, 3), Decimal(".125"))
     for lake in lakes(tmp_path, admin, columns={"b": "string"}):

@@ -13,6 +13,7 @@ from collections import defaultdict
 from contextlib import suppress
 from datetime import timedelta
 from functools import cached_property, lru_cache
+from itertools import chain
 from secrets import token_hex
 from typing import TYPE_CHECKING, Any
 
@@ -27,13 +28,13 @@ from streambus_connect._lake.settings import FilesSettings  # noqa: TC001 - the 
 from streambus_connect._lake.sink import LakeSink, chunks_of
 from streambus_connect._lake.store import STATE, Bucket, Folder
 from streambus_connect._lake.tables import to_tables
-from streambus_connect._plugin import Context, Position, Positions
+from streambus_connect._plugin import Context, Finding, Position, Positions
 from streambus_connect._rows.changes import Origin, refuse, to_json
 from streambus_connect._rows.reader import origins_of
 from streambus_connect.errors import ConflictError, InvalidRecordError
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterable, Iterator
 
     from streambus_client import TopicPartition
 
@@ -80,6 +81,7 @@ class FilesSink(LakeSink):
         # The state lies above the topics' folders, where globs and expiry rules do not reach it.
         self._root, *rest = re.split(r"([^/]*\{topic\}.*)", settings.path)
         self._template = "".join(rest).rstrip("/") or "{topic}"
+        self._hidden_fields: dict[Finding, None] = {}
 
     @cached_property
     def _store(self) -> Folder | Bucket:
@@ -114,6 +116,9 @@ class FilesSink(LakeSink):
         groups = _by_file(batches, self.settings.date_folders)
         chunks = [chunk for group in groups.values() for chunk in chunks_of(group)]
         prefix, parts = self._convert(chunks, is_rehearsal=False)
+        for finding in self._hidden_fields:
+            self.context.warn(f"{finding.problem}; remedy: {finding.remedy}")
+        self._hidden_fields.clear()
         remaining = iter(parts)
         contents = {key: [next(remaining) for _ in chunks_of(each)] for key, each in groups.items()}
 
@@ -135,8 +140,39 @@ class FilesSink(LakeSink):
             return 'set format = "jsonl" and text_column = "line"'
         return remedy
 
-    def _rehearse(self, topic: str, batches: list[RecordColumns]) -> None:  # noqa: ARG002 - shared
+    def check(self, samples: list[RecordColumns]) -> Iterator[Finding]:
+        """Also report the fields that a folder's name hides."""
+        yield from super().check(samples)
+        yield from self._hidden_fields
+
+    def _note_hidden(self, topic: str, fields: Iterable[str]) -> None:
+        """Readers take any folder ``KEY=VALUE`` for a column, and prefer it to a field KEY."""
+        root, kind = (
+            f"{self._store.root}/{self._template.format(topic=topic)}",
+            self.settings.format,
+        )
+        keys = {
+            folder.partition("=")[0].lower(): (setting, folder)
+            for setting, path in (
+                ("path", root),
+                ("date_folders", self.settings.date_folders or ""),
+            )
+            for folder in path.split("/")
+            if "=" in folder
+        }
+        for name in sorted(x for x in set(fields) if x.lower() in keys) if keys else ():
+            setting, folder = keys[name.lower()]
+            files = f"{root}/**/*.{kind}*".replace("'", "''")
+            options = "union_by_name=true, hive_partitioning=false"
+            query = f"from read_{kind.removesuffix('l')}('{files}', {options})"
+            problem = f"readers replace the field {name} of {topic} with the folder {folder}"
+            remedy = f"read it with `{query}` in DuckDB, or rename the folders and change {setting}"
+            self._hidden_fields[Finding(problem, remedy, is_error=False)] = None
+
+    def _rehearse(self, topic: str, batches: list[RecordColumns]) -> None:
         self._store.check()
+        declared = [each.name for each in self._declared.values()]
+        self._note_hidden(topic, filter(None, [*declared, self.settings.text_column]))
         self._convert(chunks_of(batches), is_rehearsal=True)
 
     def _convert(
@@ -163,6 +199,7 @@ class FilesSink(LakeSink):
             schema, tables = to_tables(
                 chunks, self._rows, schema, rules, values_are_rows=self._values_are_rows
             )
+            self._note_hidden(topic, schema.names)
             with suppress(ConflictError):
                 if not (is_rehearsal or schema.equals(stored, check_metadata=True)):
                     if names := ", ".join(retyped(stored, schema)):
@@ -184,7 +221,9 @@ class FilesSink(LakeSink):
 
     def _lines(self, batches: list[RecordColumns]) -> list[bytes]:
         if self.settings.format == "jsonl":
-            return [to_json(row) for _, row in self._rows(batches)]
+            rows = [row for _, row in self._rows(batches)]
+            self._note_hidden(batches[0].topic, chain.from_iterable(rows))
+            return list(map(to_json, rows))
         values = [value for each in batches for value in each.values]
         records = zip(origins_of(batches), values, strict=True)
         refuse({at: "the value has a line break" for at, each in records if each and b"\n" in each})

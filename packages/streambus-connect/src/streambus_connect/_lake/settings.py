@@ -28,6 +28,7 @@ class LakeSettings:
     metadata: tuple[_Part, ...] = ()
     unwrap: bool = False
     text_column: str | None = None
+    schema_types: bool = True  # False infers the types of new columns from their values alone
 
     def __post_init__(self) -> None:
         if re.search(r"^$|^\w+:/|://", self.path) and not _URL.fullmatch(self.path):

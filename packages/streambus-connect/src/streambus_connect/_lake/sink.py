@@ -113,9 +113,8 @@ class LakeSink(Sink):
 
     def _columns(self, stored: Any, batches: list[RecordColumns]) -> tuple[Any, Rules]:
         """Extend the stored columns by the declared ones, and then by the records' schemas."""
-        written, has_schemas = (
-            ([], False) if self.settings.text_column else self._schemas.types(batches)
-        )
+        uses_schemas = self.settings.schema_types and not self.settings.text_column
+        written, has_schemas = self._schemas.types(batches) if uses_schemas else ([], False)
         rules = Rules(
             declared=self._declared,
             stored=dict(walk(pa.struct(list(stored)))),
