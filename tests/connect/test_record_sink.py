@@ -152,6 +152,35 @@ def test_refused_record_is_skipped_by_default_only_into_dead_letters(
     assert (pipeline.values("dead", 1), len(endpoint.requests)) == ([b"0"], attempts + 2)
 
 
+@pytest.mark.parametrize("workers", [1, 2])
+def test_long_outage_with_status_500_diverts_no_record(
+    pipeline, endpoint, start, monkeypatch, workers
+):
+    monkeypatch.setattr(record_sink, "_BACKOFF", Retry(wait_ms=1, wait_ms_max=1))
+    responses = iter([500] * 70)
+    endpoint.respond = lambda _: next(responses, 200)
+    pipeline.produce("t", [b"0", None, *numbers(14)[1:]], [b"key"] * 15)
+    running = start(dead_letters="dead", workers=workers)
+    running.wait(lambda: len(endpoint.requests) > 1)
+    pipeline.produce("t", [None], [b"other"])  # a skipped tombstone is no delivery
+    running.wait(lambda: b"13" in endpoint.accepted())
+    assert (endpoint.accepted(), pipeline.values("dead")) == (numbers(14), [])
+
+
+@pytest.mark.parametrize(("workers", "key"), [(1, b"b"), (2, b"a"), (2, b"b")])
+def test_records_with_status_500_are_diverted_once_another_is_accepted(
+    pipeline, endpoint, start, monkeypatch, workers, key
+):
+    monkeypatch.setattr(record_sink, "_BACKOFF", Retry(wait_ms=1, wait_ms_max=1))
+    endpoint.respond = lambda request: 200 if request.body == b"good" else 500
+    pipeline.produce("t", numbers(2), [b"a"] * 2)
+    running = start(dead_letters="dead", workers=workers)
+    running.wait(lambda: len(endpoint.requests) > 42)
+    pipeline.produce("t", [b"good"], [key])
+    running.wait(lambda: group_offsets(running.task) == {("t", 0): 3})
+    assert (endpoint.accepted(), sorted(pipeline.values("dead", 2))) == ([b"good"], numbers(2))
+
+
 @pytest.mark.parametrize(("responses", "lost"), [([503, None, 401], 0), ([500] * 12, 10)])
 def test_attempts_do_not_drain_a_backlog_in_an_outage(pipeline, endpoint, start, responses, lost):
     responses = iter(responses)

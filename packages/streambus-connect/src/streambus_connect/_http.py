@@ -187,6 +187,7 @@ class HttpSink(RecordSink):
 
     def __init__(self, settings: HttpSettings, context: Context) -> None:
         super().__init__(settings, context)
+        self.skips_tombstones = settings.tombstones == "skip"  # the runtime reads it too
         self._url, self._keys = urllib3.util.parse_url(settings.url), settings.signing_keys()
         self._headers = {"content-type": "application/json", "user-agent": "streambus-connect"}
         user, _, password = (self._url.auth or "").partition(":")
@@ -218,7 +219,7 @@ class HttpSink(RecordSink):
     def handle(self, record: Record) -> None:
         """Send a record, and classify the response."""
         settings = self.settings
-        if record.value is None and settings.tombstones == "skip":
+        if record.value is None and self.skips_tombstones:
             return
         content = self._body(record.value or b"")
         headers = self._headers | _record_headers(record, content, self._keys, int(time.time()))
@@ -246,9 +247,15 @@ class HttpSink(RecordSink):
                 raise RetryAfter(min(wait_s, _RETRY_AFTER_S_MAX)) from OutageError(problem)
         if response.status < 400 or response.status in _OUTAGE_STATUSES:
             raise OutageError(problem)
-        default = _AMBIGUOUS_ATTEMPTS if response.status in _AMBIGUOUS_STATUSES else _ATTEMPTS
+        is_default, is_ambiguous = settings.attempts is None, response.status in _AMBIGUOUS_STATUSES
+        default = _AMBIGUOUS_ATTEMPTS if is_ambiguous else _ATTEMPTS
         attempts = None if settings.attempts == "unlimited" else settings.attempts or default
-        raise RefusalError(problem, attempts, needs_dead_letters=settings.attempts is None)
+        raise RefusalError(
+            problem,
+            attempts,
+            needs_dead_letters=is_default,
+            needs_delivery=is_default and is_ambiguous,
+        )
 
     def check_settings(self) -> None:
         """Load the CAs."""

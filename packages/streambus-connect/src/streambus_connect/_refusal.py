@@ -11,8 +11,12 @@ class RefusalError(OutageError):
     Attributes:
         attempts: After how many refusals the record counts as invalid; None for no limit.
         needs_dead_letters: Whether that limit applies only if the sink has a dead letter topic.
+        needs_delivery: Whether that limit applies only once another record has been delivered.
     """
 
-    def __init__(self, problem: str, attempts: int | None, *, needs_dead_letters: bool) -> None:
+    def __init__(
+        self, problem: str, attempts: int | None, *, needs_dead_letters: bool, needs_delivery: bool
+    ) -> None:
         super().__init__(problem)
         self.attempts, self.needs_dead_letters = attempts, needs_dead_letters
+        self.needs_delivery = needs_delivery

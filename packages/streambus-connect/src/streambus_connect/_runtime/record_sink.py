@@ -3,6 +3,9 @@
 A failure pauses all workers, and then one record at a time probes the destination. With a backoff
 for each record alone, the rate of requests would grow with the backlog. Only a record that
 is refused again, although others were delivered meanwhile, pauses no other record.
+
+Some refusals also occur in an outage. Such a record becomes a dead letter only if the destination
+accepts another one. If all others wait behind it, the first few are sent ahead, once each.
 """
 
 from __future__ import annotations
@@ -11,10 +14,10 @@ import math
 import threading
 import time
 from contextlib import ExitStack, nullcontext, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
-from streambus_client import ClientError, GiveUp, Postpone, Retry, RetryAfter
+from streambus_client import ClientError, GiveUp, Postpone, Retry, RetryAfter, TopicPartition
 from streambus_connect._failure_points import failure_points
 from streambus_connect._plugin import Position, TableState
 from streambus_connect._refusal import RefusalError
@@ -30,7 +33,7 @@ from streambus_connect._runtime.replays import is_foreign_replay
 from streambus_connect.errors import ConfigError, FatalError, InvalidRecordError
 
 if TYPE_CHECKING:
-    from streambus_client import Record, TopicPartition
+    from streambus_client import Record
     from streambus_connect._config.options import RecordSinkOptions
     from streambus_connect._plugin import RecordSink
     from streambus_connect._runtime.task import Task
@@ -41,6 +44,8 @@ _REPORTED_REFUSALS = 3
 """After so many refusals of one record, the status names it."""
 _GIVEN_UP_MAX = 10
 """After so many dead letters of a topic in a row, further refusals count as an outage."""
+_SEARCHED_MAX = 10_000
+"""How many offsets one attempt searches for a record to send ahead."""
 _REPORT_INTERVAL_S = 30
 """How often an outage's error is updated. Its text may differ for each record."""
 _BACKOFF = Retry(wait_ms=100, wait_ms_max=10_000)
@@ -68,16 +73,20 @@ class _Failures:
     """The failures of a record that awaits a retry.
 
     Attributes:
-        delivered: How many records the task had delivered at the first failure.
+        first_at: The time of the first failure.
         count: The failed attempts.
         refusals: The attempts that ended with a `RefusalError`.
         refusal: The last attempt's error, if it was a refusal.
+        ahead: By offset, the errors of the later records that were sent ahead of it;
+        ahead_from: The offset at which the search for such records continues.
     """
 
-    delivered: int
+    first_at: float
     count: int = 0
     refusals: int = 0
     refusal: RefusalError | None = None
+    ahead: dict[int, str] = field(default_factory=dict)
+    ahead_from: int = 0
 
 
 class _SharedBackoff:
@@ -113,6 +122,8 @@ class _Attempt:
         self._lock = threading.Condition()  # guards the attributes below, and the task's status
         self._backoff = _SharedBackoff()
         self._failures: dict[tuple[str, int, int], _Failures] = {}
+        self._sent_ahead: dict[tuple[str, int, int], str] = {}  # the error; empty if delivered
+        self._delivered_at = -math.inf  # when the latest successful call began
         self._has_handled = False  # since the last commit
         self._reported_at = -math.inf
         self._fatal: Exception | None = None
@@ -175,6 +186,8 @@ class _Attempt:
             remedy = "fix the receiver, or set dead_letters to continue without the record"
         elif self._task.refusals[topic] >= _GIVEN_UP_MAX:
             remedy = "fix the receiver, or add the status to invalid_statuses"
+        elif refusal.needs_delivery:
+            remedy = "fix the receiver, or set attempts to continue even if no record is accepted"
         else:
             remedy = f"fix the receiver, or wait for attempt {refusal.attempts}"
         return TableState(topic, "paused", "record_refused", problem, remedy)
@@ -191,6 +204,9 @@ class _Attempt:
         task, consumer = self._task, self._consumer
         with self._lock:  # another member may have delivered these records
             self._failures = {at: n for at, n in self._failures.items() if at[:2] not in partitions}
+            self._sent_ahead = {
+                x: y for x, y in self._sent_ahead.items() if x[:2] not in partitions
+            }
         topic = checkpoint_topic(task.connector.name)
         ensure_topic(task.admin, topic, partitions=1, config={"cleanup_policy": "compact"})
         keys = {where: _key(where) for where in partitions if self._options.reads(where.topic)}
@@ -247,6 +263,12 @@ class _Attempt:
 
     def _deliver(self, record: Record) -> None:
         """Call the sink. A record that has used up its attempts is invalid."""
+        with self._lock:
+            problem, delivered_at = self._sent_ahead.pop(record[:3], None), self._delivered_at
+        if problem:  # another attempt could deliver it after its successor
+            raise InvalidRecordError(problem)
+        if problem is not None:
+            return
         try:
             with failure_points("handle"):
                 self._sink.handle(record)
@@ -254,11 +276,49 @@ class _Attempt:
             if error.needs_dead_letters and self._options.dead_letters is None:
                 raise  # an invalid record would stop the sink
             with self._lock:
-                count = self._failures.get(record[:3], _Failures(0)).refusals + 1
+                failures = self._failures.get(record[:3], _Failures(math.inf))
+                count = failures.refusals + 1
                 is_outage = self._task.refusals[record.topic] >= _GIVEN_UP_MAX
             if is_outage or count < (error.attempts or math.inf):
                 raise
+            may_be_outage = error.needs_delivery and delivered_at <= failures.first_at
+            if may_be_outage and not self._send_ahead(record, failures):
+                raise
+            with self._lock:
+                self._sent_ahead |= {(*record[:2], x): y for x, y in failures.ahead.items()}
             raise InvalidRecordError(f"{error}, at attempt {count}") from None
+
+    def _send_ahead(self, refused: Record, failures: _Failures) -> bool:
+        """Send the next record that waits for a refused one; return whether it was delivered."""
+        if len(failures.ahead) >= _GIVEN_UP_MAX or not (other := self._next(refused, failures)):
+            return False
+        try:
+            with failure_points("handle"):
+                self._sink.handle(other)
+        except (RefusalError, InvalidRecordError) as error:
+            failures.ahead[other.offset], failures.ahead_from = str(error), other.offset + 1
+            return False
+        failures.ahead[other.offset] = ""
+        return True
+
+    def _next(self, refused: Record, failures: _Failures) -> Record | None:
+        """Find a record that no other worker can send, and that overtakes only refused ones."""
+        task, where, by_key = self._task, TopicPartition(*refused[:2]), self._options.workers > 1
+        offsets = available_offsets(task.admin, where.topic)[where]
+        if not offsets or (by_key and refused.key is None):
+            return None
+        searched = range(max(failures.ahead_from, refused.offset + 1), offsets.stop)[:_SEARCHED_MAX]
+        for batch in task.cluster.read({where: searched}):
+            for each in batch.records():
+                if (each.key == refused.key or not by_key) and self._is_sent(each):
+                    return each
+        failures.ahead_from = searched.stop
+        return None
+
+    def _is_sent(self, record: Record) -> bool:
+        """A record that never reaches the destination proves nothing about it."""
+        is_skipped = record.value is None and getattr(self._sink, "skips_tombstones", False)
+        return not (is_skipped or is_foreign_replay(record, self._task.connector.group))
 
     def _begin(self) -> float:
         """Wait only briefly, because a record in progress delays rebalances and the shutdown."""
@@ -277,6 +337,8 @@ class _Attempt:
             self._has_handled = True
             self._failures.pop(record[:3], None)
             self._task.status.records += delivered
+            if delivered and self._is_sent(record):
+                self._delivered_at = max(self._delivered_at, began_at)
             refusals = self._task.refusals
             refusals[record.topic] = 0 if delivered else refusals[record.topic] + 1
             self._lock.notify_all()
@@ -288,11 +350,11 @@ class _Attempt:
             wait_s, error = error.seconds, error.__cause__ or error
         with self._lock:
             task.attempt_at = now = time.monotonic()  # so that the state does not flap
-            failures = self._failures.setdefault(record[:3], _Failures(task.status.records))
+            failures = self._failures.setdefault(record[:3], _Failures(now))
             failures.refusal = error if isinstance(error, RefusalError) else None
             failures.count += 1
             failures.refusals += failures.refusal is not None
-            if failures.refusal and task.status.records > failures.delivered:
+            if failures.refusal and self._delivered_at > failures.first_at:
                 self._backoff.on_inconclusive()
             else:
                 self._backoff.on_failure(began_at, now, wait_s)
