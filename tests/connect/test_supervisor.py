@@ -265,11 +265,11 @@ def test_documented_grants_are_those_of_check_and_suffice(events, copied, both, 
         for each in found:
             if each["level"] == "error":
                 paste(each["remedy"])
-        topics = ("_connect.status", "_connect.checkpoints.in", "events")
+        topics = ("_connect.status.in", "_connect.status.out", "_connect.checkpoints.in", "events")
         assert set(admin.alter_grants()["worker"]) == {
             *(f"write {each}" for each in topics),
-            *(f"manage {each}" for each in topics[1:]),
-            *(f"read {each}" for each in (*topics[1:], "group:connect-in", "group:connect-out")),
+            *(f"manage {each}" for each in topics),
+            *(f"read {each}" for each in (*topics[2:], "group:connect-in", "group:connect-out")),
         }
         log_in("worker")
         connect(broker, "check", both)
@@ -279,10 +279,10 @@ def test_documented_grants_are_those_of_check_and_suffice(events, copied, both, 
                 wait_until(lambda count=count: copied.values() == numbers(count), pause_s=0.1)
                 assert run.stop() == 0
             if count == 3:
-                admin.alter_grants("worker", remove=[f"manage {each}" for each in topics[1:]])
+                admin.alter_grants("worker", remove=[f"manage {each}" for each in topics])
         connect(broker, "check", both)
-        assert "grant worker read _connect.status" in connect(broker, "status", both, code=4)
-        admin.alter_grants("worker", add=["read _connect.status"])
+        assert "grant worker read _connect.status.in" in connect(broker, "status", both, code=4)
+        admin.alter_grants("worker", add=[f"read {each}" for each in topics[:2]])
         wait_for(broker, both, "out", state="stopped", lag=0, warnings=[], error=None)
         connect(broker, "reset", both, "out", "--to=earliest", "-y", code=4)
         assert copied.execute("select next > 0 from positions") == [(True,)]

@@ -17,11 +17,11 @@ from tests.broker.console.conftest import HOSTILE, ConsoleClient
 def page_with():
     with EmbeddedBroker(http="127.0.0.1:0") as broker:
 
-        def get(records):
+        def get(records, topic=STATUS_TOPIC):
             with Admin(broker.address) as admin, Producer(broker.address) as producer:
-                admin.create_topic(STATUS_TOPIC)
+                admin.create_topic(topic)
                 for key, value in records:
-                    producer.submit(STATUS_TOPIC, value, key=str(key))
+                    producer.submit(topic, value, key=str(key))
             page = ConsoleClient(broker.http_address).get("connectors")
             assert page.status == 200
             return page
@@ -37,6 +37,13 @@ def report(name, owner, state, age_s=0, **more):
 
 def test_cluster_without_connectors(site):
     assert "No connector has reported" in site.get("connectors").text
+
+
+def test_private_topic_counts_only_for_its_connector_and_hides_the_shared_one(page_with):
+    page_with([report("shop", "forged:1", "failed"), report("old", "shared:1", "running")])
+    own = [report("shop", "private:1", "running"), report("old", "forged:2", "failed")]
+    text = page_with(own, f"{STATUS_TOPIC}.shop").text
+    assert [each in text for each in ("private:1", "shared:1", "forged")] == [True, True, False]
 
 
 def test_page_shows_live_tasks_or_else_the_last_one(page_with):

@@ -5,10 +5,10 @@ from __future__ import annotations
 import shlex
 import time
 from contextlib import contextmanager, suppress
-from dataclasses import replace
+from dataclasses import dataclass, field, replace
 from fnmatch import fnmatchcase
 from textwrap import indent
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Literal
 
 from streambus_client import RecordColumns
 from streambus_client.errors import NotAllowedError
@@ -26,14 +26,22 @@ from streambus_connect._rows.tables import TableSink, TableSource
 from streambus_connect._runtime.checkpoints import checkpoint_topic, stored_position
 from streambus_connect._runtime.cluster import retained_offsets
 from streambus_connect._runtime.destination import gap_error, refuse_repeats, verify_positions
-from streambus_connect._runtime.markers import MARKER_CONFIG, MARKER_TOPIC
+from streambus_connect._runtime.markers import (
+    MARKER_CONFIG,
+    MARKER_TOPIC,
+    MarkerReader,
+    marker_patterns,
+    marker_topic,
+    stored_markers,
+)
 from streambus_connect._runtime.progress import group_offsets, input_topics
 from streambus_connect._runtime.record_sink import begun_partitions
-from streambus_connect._runtime.status import STATUS_CONFIG, STATUS_TOPIC
+from streambus_connect._runtime.sharing import can_write, denial, visible_topics
+from streambus_connect._runtime.status import STATUS_CONFIG, STATUS_TOPIC, status_topic
 from streambus_connect.errors import ConfigError, ConnectError, GapError, OutageError
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping
+    from collections.abc import Iterable, Iterator, Mapping
 
     from streambus_client import TopicPartition
     from streambus_connect._commands.session import Session
@@ -44,18 +52,35 @@ if TYPE_CHECKING:
 _SAMPLE_OFFSETS, _SAMPLE_PARTITIONS = 20, 3
 
 
+@dataclass(slots=True)
+class _Leaving:
+    """How far the checked connectors are in leaving the shared topics. They have the same user.
+
+    Attributes:
+        removals: The grants on shared topics, each with the command that removes it.
+        is_ready: Whether all connectors would work without those grants.
+    """
+
+    removals: list[Finding] = field(default_factory=list)
+    is_ready: bool = True
+
+
 def check_connectors(session: Session, output: Output) -> int:
     """Print the findings of all connectors, and return the exit code."""
     rows, lines, code = [], [], 0
     planned: dict[str, list[SourceRecord]] = {}
-    for section in sorted(session.sections, key=lambda each: each.kind == "sink"):
+    sections, leaving = sorted(session.sections, key=lambda each: each.kind == "sink"), _Leaving()
+    for section in sections:
         notes = []
         try:
             with session.task(section) as task:
-                findings = _Check(task, planned).run()
+                findings = _Check(task, planned, leaving).run()
                 notes = [f"    {task.display(each)}" for each in task.context.notes]
         except ConfigError as error:
             findings, code = list(_invalid_settings(session, section, error)), USAGE
+        leaving.is_ready &= not any(each.is_error for each in findings)
+        if section is sections[-1] and leaving.is_ready:
+            findings += dict.fromkeys(leaving.removals)
         for problem, remedy, is_error in findings:
             level = "error" if is_error else "warning"
             rows.append(
@@ -87,9 +112,11 @@ def _invalid_settings(session: Session, section: Section, error: ConfigError) ->
 
 
 class _Check:
-    def __init__(self, task: Task, planned: dict[str, list[SourceRecord]]) -> None:
+    def __init__(
+        self, task: Task, planned: dict[str, list[SourceRecord]], leaving: _Leaving
+    ) -> None:
         self._planned = planned  # the topics that earlier connectors will write, with samples
-        self._task = task
+        self._task, self._leaving = task, leaving
         self._findings: list[Finding] = []
         self._topics: set[str] | None = None  # None if the brokers are unavailable
         brokers = task.cluster.brokers
@@ -98,14 +125,16 @@ class _Check:
     def run(self) -> list[Finding]:
         task, options = self._task, self._task.connector.options
         with self._step("check --brokers and STREAMBUS_PROFILE"):
-            self._topics = {each.name for each in task.admin.list_topics()}
+            self._topics = visible_topics(task.admin)
         self._needs("join", task.connector.group)
-        self._writes_shared(STATUS_TOPIC, STATUS_CONFIG)
+        with self._step():
+            self._status()
         self._checkpoints()
         if options.dead_letters is not None:
             self._writes(options.dead_letters)
         with self._step(), task.plugin() as plugin:
-            self._markers(plugin)
+            with suppress(ConnectError):  # the steps below report it, with a remedy
+                self._markers(plugin)
             if isinstance(options, SourceOptions):
                 self._source(plugin, options)
             else:
@@ -127,14 +156,99 @@ class _Check:
                 for problem, remedy, _ in self._findings[count:]
             ]
 
+    def _status(self) -> None:
+        if self._topics is None:
+            return
+        admin, private = self._task.admin, status_topic(self._task.connector.name)
+        if can_write(admin, STATUS_TOPIC, self._topics):
+            self._leave(STATUS_TOPIC, "write", [private], STATUS_CONFIG)
+        else:
+            self._writes(private)
+        if not denial(admin, STATUS_TOPIC, "read"):
+            self._leave(STATUS_TOPIC, "read", [private])
+
     def _markers(self, plugin: object) -> None:
-        count, is_source = len(self._findings), isinstance(plugin, TableSource)
-        if is_source or (isinstance(plugin, TableSink) and plugin.is_copy):
-            self._needs("read", MARKER_TOPIC)
-        if is_source:
-            self._writes_shared(MARKER_TOPIC, MARKER_CONFIG)
+        if self._topics is None:
+            return
+        admin, options = self._task.admin, self._task.connector.options
+        if is_source := isinstance(plugin, TableSource):
+            assert isinstance(options, SourceOptions)
+            topics = filter(is_topic_name, map(options.renamed, plugin.topics()))
+            private = sorted(set(map(marker_topic, topics)))
+        elif isinstance(plugin, TableSink):
+            private = sorted(marker_patterns(self._task.context.topics))
+        else:
+            return
+        reads = not denial(admin, MARKER_TOPIC, "read")
+        writes = is_source and can_write(admin, MARKER_TOPIC, self._topics)
+        if writes:
+            self._leave(MARKER_TOPIC, "write", private, MARKER_CONFIG)
+        if reads and self._leave(MARKER_TOPIC, "read", private):
+            self._unmoved_markers(private)
+        with self._optional("until then, snapshots remove no rows from sinks"):
+            for topic in private:
+                if not reads and (not isinstance(plugin, TableSink) or plugin.is_copy):
+                    self._needs("read", topic)
+                if is_source and not writes:
+                    self._writes(topic)
+
+    def _unmoved_markers(self, private: list[str]) -> None:
+        """Without the shared topic, the markers that are only there would be lost."""
+        task, options, visible = self._task, self._task.connector.options, self._topics or set()
+        if not self._leaving.is_ready or MARKER_TOPIC not in visible:
+            return
+        if isinstance(options, SinkOptions):
+            reader = MarkerReader(task, warns=False)
+            reader.refresh()
+            markers = [
+                x for topic, xs in reader.by_topic.items() if options.reads(topic) for x in xs
+            ]
+        else:
+            stored = stored_markers(task, MARKER_TOPIC)
+            stored |= stored_markers(task, *visible.intersection(private))
+            markers = [each for each in stored.values() if marker_topic(each.topic) in private]
+        for name in sorted({each.connector for each in markers if not each.has_moved}):
+            problem = f"the source {name} has markers that are only in the shared {MARKER_TOPIC}"
+            remedy = f"keep {name} running, follow its own check, and check again in ten seconds"
+            self._findings.append(Finding(problem, remedy, is_error=False))
+            self._leaving.is_ready = False
+
+    def _leave(
+        self,
+        shared: str,
+        operation: Literal["read", "write"],
+        private: Iterable[str],
+        settings: Mapping[str, object] | None = None,
+    ) -> bool:
+        """Say how to replace a grant on a shared topic; False if the user has it on every topic."""
+        error = denial(self._task.admin, "*", operation)
+        if error is None or error.missing_grant is None:
+            return False
+        with self._optional(f"until then, the connector shares {shared} with other teams"):
+            for topic in private:
+                self._needs(operation, topic)
+                if settings and topic not in (self._topics or ()):
+                    config = " ".join(f"-c {name}={value}" for name, value in settings.items())
+                    command = f"streambus topic create {topic} -p 1 {config} --if-not-exists"
+                    problem = f"an administrator must create {topic}, unless it exists"
+                    self._findings.append(Finding(problem, command + self._brokers))
+        user = shlex.quote(error.missing_grant.user)
+        problem = (
+            f"{user} may {operation} {shared}, which all teams share; remove that grant, or narrow"
+            " its role or prefix, once `check` says so for all connectors of this user and pipeline"
+        )
+        remedy = f"streambus grant {user} {operation} {shared} --remove{self._brokers}"
+        self._leaving.removals.append(Finding(problem, remedy, is_error=False))
+        return True
+
+    @contextmanager
+    def _optional(self, consequence: str) -> Iterator[None]:
+        """Turn findings about private topics into warnings."""
+        count = len(self._findings)
+        yield
+        self._leaving.is_ready &= len(self._findings) == count
         self._findings[count:] = [
-            Finding(f"{problem}; until then, snapshots remove no rows from sinks", remedy, False)
+            Finding(f"{problem}; {consequence}", remedy, False)
             for problem, remedy, _ in self._findings[count:]
         ]
 
@@ -158,20 +272,6 @@ class _Check:
         if self._topics is not None:
             with self._step():
                 self._task.admin.check_permission(operation, name)
-
-    def _writes_shared(self, topic: str, settings: Mapping[str, object]) -> None:
-        """All connectors share the topic, so none should get the right to manage it."""
-        self._needs("write", topic)
-        if self._topics is None or topic in self._topics:
-            return
-        with self._step():
-            try:
-                self._task.admin.create_topic(topic, if_not_exists=True, validate_only=True)
-            except NotAllowedError:
-                config = " ".join(f"-c {name}={value}" for name, value in settings.items())
-                command = f"streambus topic create {topic} -p 1 {config} --if-not-exists"
-                problem = f"an administrator must create {topic}, unless it exists"
-                self._findings.append(Finding(problem, command + self._brokers))
 
     def _writes(self, topic: str, **options: Any) -> None:
         self._needs("write", topic)

@@ -9,12 +9,19 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 from msgspec.structs import replace
 
-from streambus_client.errors import GroupNotFoundError, TopicNotFoundError
+from streambus_client.errors import GroupNotFoundError, NotAllowedError, TopicNotFoundError
 from streambus_client.inputs.quantities import format_size
 from streambus_connect._commands.output import Output, table
 from streambus_connect._runtime.cluster import retained_offsets
 from streambus_connect._runtime.progress import measure
-from streambus_connect._runtime.status import LOST_AFTER_S, STATUS_TOPIC, Status, describe_snapshot
+from streambus_connect._runtime.sharing import denial, visible_topics
+from streambus_connect._runtime.status import (
+    LOST_AFTER_S,
+    STATUS_TOPIC,
+    Status,
+    describe_snapshot,
+    status_topic,
+)
 from streambus_connect.errors import ConfigError
 
 if TYPE_CHECKING:
@@ -23,16 +30,38 @@ if TYPE_CHECKING:
 
 
 def read_reports(session: Session) -> list[Status]:
-    """The last report of every task, the oldest first. Other records are ignored."""
+    """The last report of every task of the session's connectors, each one's oldest first.
+
+    The shared topic counts only for connectors whose private topic has no report.
+    """
+    admin, visible = session.admin, visible_topics(session.admin)
+    reports, others = [], []
+    for name in (each.name for each in session.sections):
+        topic = status_topic(name)
+        is_readable = topic in visible and not denial(admin, topic, "read")
+        if is_readable and (found := _read(session, topic, [name])):
+            reports += found
+        else:
+            others.append(name)
+    try:
+        reports += _read(session, STATUS_TOPIC, others) if others else []
+    except NotAllowedError:
+        for name in others:
+            admin.check_permission("read", status_topic(name))
+    return reports
+
+
+def _read(session: Session, topic: str, names: list[str]) -> list[Status]:
+    """A topic's reports about some connectors. Other records are ignored."""
     values: dict[bytes | None, bytes | None] = {}
     with suppress(TopicNotFoundError):
-        for batch in session.cluster.read(retained_offsets(session.admin, STATUS_TOPIC)):
+        for batch in session.cluster.read(retained_offsets(session.admin, topic)):
             values.update(zip(batch.keys, batch.values, strict=True))
     reports = []
     for value in values.values():
         with suppress(msgspec.DecodeError, UnicodeError, RecursionError):
             reports.append(msgspec.json.decode(value or b"", type=Status))
-    return sorted(reports, key=lambda each: each.time_ms)
+    return sorted((x for x in reports if x.name in names), key=lambda each: each.time_ms)
 
 
 def current_statuses(session: Session, section: Section, reports: list[Status]) -> list[Status]:
@@ -52,6 +81,8 @@ def current_statuses(session: Session, section: Section, reports: list[Status]) 
         last = each if each.state == "stopped" else replace(each, state="lost", snapshot=None)
     if members and not live:
         warning = f"its group has members that have published no status: {', '.join(members)}"
+        if error := denial(session.admin, status_topic(section.name), "read"):
+            warning += f"; they may use their private topic: {error}"
         return [Status(name=section.name, kind=section.kind, warnings=(warning,))]
     return sorted(live, key=lambda each: (each.owner, each.task)) or [last]
 

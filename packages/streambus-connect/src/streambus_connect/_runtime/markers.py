@@ -1,14 +1,21 @@
 """Publishes where each table's last snapshot starts, and whether it has ended.
 
-The markers have a compacted topic of their own. Consumers of changes therefore never see one, an
+The markers have compacted topics of their own. Consumers of changes therefore never see one, an
 empty table has one too, and neither retention nor compaction of the changes removes it. A marker
 commits together with the records that it describes.
+
+Rules (see `sharing`):
+    1. A private topic has the markers of one namespace. Its markers for other topics are ignored.
+    2. The shared topic counts only for topics that have no private marker.
+    3. A source that may write both writes both, so that its sinks can move one by one.
 """
 
 from __future__ import annotations
 
 import time
 from contextlib import suppress
+from fnmatch import fnmatchcase
+from itertools import islice
 from typing import TYPE_CHECKING, Literal
 
 import msgspec
@@ -16,20 +23,47 @@ from msgspec.structs import replace
 
 from streambus_client import TopicPartition
 from streambus_client.errors import NotAllowedError, TopicNotFoundError
-from streambus_connect._config.options import INTERNAL_PREFIX, SourceOptions, is_topic_name
+from streambus_connect._config.options import (
+    INTERNAL_PREFIX,
+    SinkOptions,
+    SourceOptions,
+    is_topic_name,
+)
 from streambus_connect._rows.definitions import TableDefinition  # noqa: TC001 - for msgspec
-from streambus_connect._rows.tables import TableId, TableSource, snapshot_remedy
+from streambus_connect._rows.tables import SnapshotEvents, TableId, TableSource, snapshot_remedy
 from streambus_connect._runtime.cluster import available_offsets, ensure_topic, retained_offsets
+from streambus_connect._runtime.sharing import can_write, denial, visible_topics
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Collection, Iterable, Iterator
 
     from streambus_connect._runtime.task import Task
 
 MARKER_TOPIC = f"{INTERNAL_PREFIX}snapshots"
 MARKER_CONFIG = {"cleanup_policy": "compact"}
-_WHERE = TopicPartition(MARKER_TOPIC, 0)
-_DENIED_RETRY_S = 60
+_DISCOVERY_S, _DENIED_RETRY_S = 10, 60
+_NAME_LENGTH_MAX = 249
+_EXTRA_TOPICS_MAX = 100
+"""How many private topics a transaction writes for markers that could also wait for the next."""
+
+
+def marker_topic(topic: str) -> str:
+    """The private topic for a topic's namespace, which is its name up to the last dot."""
+    namespace, dot, _ = topic.rpartition(".")
+    name = f"{namespace}.tables" if dot else topic
+    return f"{MARKER_TOPIC}.{name}"[:_NAME_LENGTH_MAX]
+
+
+def marker_patterns(patterns: Iterable[str]) -> set[str]:
+    """The names and prefixes, as in grants, of the private topics for a sink's ``topics``."""
+    found = set()
+    for head, star, _ in (each.partition("*") for each in patterns):
+        prefix = f"{MARKER_TOPIC}.{head}"[:_NAME_LENGTH_MAX]
+        if star:
+            found.add(f"{prefix}*")
+        if not (star and marker_topic(head).startswith(prefix)):
+            found.add(marker_topic(head))
+    return found
 
 
 class Marker(msgspec.Struct, frozen=True, kw_only=True):
@@ -47,6 +81,7 @@ class Marker(msgspec.Struct, frozen=True, kw_only=True):
             Only sinks that follow migrations remove those. TRUNCATE is such a snapshot of no rows.
         definition: The table's columns and key.
         is_due: Whether a snapshot is scheduled or running, which will have that definition.
+        has_moved: Whether the source writes the private topic, and so may leave the shared one.
     """
 
     version: Literal[1] = 1
@@ -60,6 +95,7 @@ class Marker(msgspec.Struct, frozen=True, kw_only=True):
     keeps_rows: bool = False
     definition: TableDefinition | None = None
     is_due: bool = False
+    has_moved: bool = False
 
     @property
     def awaits_first_snapshot(self) -> bool:
@@ -71,13 +107,29 @@ class Marker(msgspec.Struct, frozen=True, kw_only=True):
         return self.starts[where.partition] if where.partition < len(self.starts) else 0
 
 
-def _read(task: Task, offsets: range) -> Iterator[tuple[bytes | None, Marker | None]]:
-    for batch in task.cluster.read({_WHERE: offsets}):
+def _read(
+    task: Task, ranges: dict[TopicPartition, range]
+) -> Iterator[tuple[tuple[str, bytes | None], Marker | None]]:
+    """Each record's topic and key, and its marker if that is valid in the topic."""
+    for batch in task.cluster.read(ranges):
         for key, value in zip(batch.keys, batch.values, strict=True):
             marker = None
             with suppress(msgspec.DecodeError, UnicodeError):  # a tombstone, or a newer version
                 marker = msgspec.json.decode(value or b"", type=Marker)
-            yield key, marker
+            is_valid = marker and batch.topic in (MARKER_TOPIC, marker_topic(marker.topic))
+            yield (batch.topic, key), marker if is_valid else None
+
+
+def stored_markers(task: Task, *topics: str) -> dict[str, Marker]:
+    """A source's markers in some topics, by the table's topic before ``rename``."""
+    options, source, found = task.connector.options, task.connector.name, {}
+    assert isinstance(options, SourceOptions)
+    for (topic, key), marker in dict(_read(task, retained_offsets(task.admin, *topics))).items():
+        if key and marker and marker.connector == source:
+            name = key.decode(errors="replace").removeprefix(f"{source}/")
+            if topic in (MARKER_TOPIC, marker_topic(options.renamed(name))):
+                found[name] = marker
+    return found
 
 
 def _defined(marker: Marker, last: Marker, now: TableDefinition | None, is_due: bool) -> Marker:
@@ -94,31 +146,101 @@ class MarkerReader:
         by_topic: The markers of each topic. It has several if tables share it.
     """
 
-    def __init__(self, task: Task) -> None:
-        self._task, self._offset, self._retry_at = task, 0, 0.0
-        self._markers: dict[bytes | None, Marker | None] = {}
+    def __init__(self, task: Task, *, warns: bool = True) -> None:
+        self._task, self._warns, options = task, warns, task.connector.options
+        self._inputs = options.topics if isinstance(options, SinkOptions) else ()
+        self._offsets = {MARKER_TOPIC: 0}  # of the marker topics that are read
+        self._markers: dict[tuple[str, bytes | None], Marker | None] = {}
+        self._retry_at: dict[str, float] = {}  # of the denied marker topics
+        self._discover_at = 0.0
+        self._received: set[str] = set()
+        self._checked: set[str] = set()
         self.by_topic: dict[str, list[Marker]] = {}
 
-    def refresh(self) -> bool:
-        """Read the markers of all changes received so far; return whether any may be new."""
-        if time.monotonic() < self._retry_at:
-            return False
+    def refresh(self, received: Iterable[str] = ()) -> bool:
+        """Read the markers of all changes received so far; return whether any may be new.
+
+        Args:
+            received: Topics that have had records, whose markers therefore exist by now.
+        """
+        new = set(received) - self._received
+        self._received |= new
+        if new or time.monotonic() >= self._discover_at:
+            self._discover()
+        changed = [each for each in list(self._offsets) if self._advance(each)]
+        if changed:
+            self._select()
+        for topic in self._received.union(self.by_topic) if changed else new:
+            self._check_grant(topic)
+        return bool(changed)
+
+    def _discover(self) -> None:
+        now, patterns = time.monotonic(), marker_patterns(self._inputs)
+        names = {MARKER_TOPIC, *map(marker_topic, self._received)}
+        for topic in visible_topics(self._task.admin):
+            if not topic.startswith(MARKER_TOPIC) or now < self._retry_at.get(topic, 0):
+                continue
+            if topic in names or any(fnmatchcase(topic, each) for each in patterns):
+                self._offsets.setdefault(topic, 0)
+        self._discover_at = now + _DISCOVERY_S
+
+    def _advance(self, topic: str) -> bool:
+        """Read a marker topic to its end; return whether it has grown, or is now denied."""
+        where, offset = TopicPartition(topic, 0), self._offsets[topic]
         try:
-            offsets = available_offsets(self._task.admin, MARKER_TOPIC)[_WHERE]
-            if offsets is None or offsets.stop == self._offset:
+            offsets = available_offsets(self._task.admin, topic)[where]
+            if offsets is None or offsets.stop == offset:
                 return False
-            first = self._offset if self._offset in offsets else offsets.start
-            self._markers.update(_read(self._task, range(first, offsets.stop)))
+            first = offset if offset in offsets else offsets.start
+            self._markers.update(_read(self._task, {where: range(first, offsets.stop)}))
+            self._offsets[topic] = offsets.stop
         except TopicNotFoundError:
             return False
-        except NotAllowedError as error:
-            self._task.context.warn(f"snapshots remove no rows: {error}")
-            self._retry_at = time.monotonic() + _DENIED_RETRY_S
-            return False
-        self._offset, self.by_topic = offsets.stop, {}
-        for each in filter(None, self._markers.values()):
-            self.by_topic.setdefault(each.topic, []).append(each)
+        except NotAllowedError:
+            del self._offsets[topic]
+            self._retry_at[topic], self._discover_at = time.monotonic() + _DENIED_RETRY_S, 0
+            self._checked.discard(topic)
         return True
+
+    def _select(self) -> None:
+        """Rule 2. A private tombstone also hides the shared marker."""
+        shared: dict[str, list[Marker]] = {}
+        private: dict[str, list[Marker]] = {}
+        for (topic, key), marker in self._markers.items():
+            if marker is None:
+                continue
+            if topic != MARKER_TOPIC:
+                private.setdefault(marker.topic, []).append(marker)
+            elif (place := (marker_topic(marker.topic), key)) not in self._markers:
+                shared.setdefault(marker.topic, []).append(marker)
+            elif (
+                (own := self._markers[place])
+                and not marker.has_moved
+                and marker.time_ms > own.time_ms
+            ):
+                self._task.context.warn(
+                    f"ignoring a snapshot of {marker.topic} that is not marked in {place[0]};"
+                    f" upgrade the source {own.connector}, and check its grants"
+                )
+        self.by_topic = shared | private
+
+    def _check_grant(self, topic: str) -> None:
+        """Warn if a topic's next markers may be in a topic that the user cannot read."""
+        private, markers = marker_topic(topic), self.by_topic.get(topic, [])
+        if not self._warns or private in self._offsets or private in self._checked:
+            return
+        if MARKER_TOPIC in self._offsets and any(not each.has_moved for each in markers):
+            return
+        if topic in self._received or any(fnmatchcase(topic, each) for each in self._inputs):
+            if error := denial(self._task.admin, private, "read"):
+                self._task.context.warn(f"snapshots may remove no rows: {error}")
+            elif MARKER_TOPIC not in self._offsets and not markers:
+                self._task.context.warn(
+                    f"snapshots remove no rows, because {private} does not exist; let the source"
+                    f" read and write it, and run `streambus topic create {private} -p 1"
+                    " -c cleanup_policy=compact`"
+                )
+            self._checked.add(private)
 
     def remedy(self, topic: str) -> str | None:
         """How to request a snapshot that replaces a topic's rows, if its source has such."""
@@ -136,23 +258,85 @@ class MarkerWriter:
         self._task, self._options, self._prefix = task, options, f"{task.connector.name}/"
         self._markers: dict[str, Marker] = {}
         self._defined: dict[str, tuple[TableDefinition | None, bool]] = {}
-        try:
-            task.admin.check_permission("read", MARKER_TOPIC)
-            task.admin.check_permission("write", MARKER_TOPIC)
-            ensure_topic(task.admin, MARKER_TOPIC, partitions=1, config=MARKER_CONFIG)
-        except NotAllowedError as error:
-            task.context.warn(f"snapshots remove no rows from sinks: {error}")
-            return
-        source.has_markers, offsets = True, retained_offsets(task.admin, MARKER_TOPIC)[_WHERE]
-        for key, marker in dict(_read(task, offsets)).items():
-            if key and marker and marker.connector == task.connector.name:
-                self._markers[key.decode().removeprefix(self._prefix)] = marker
+        admin, visible = task.admin, visible_topics(task.admin)
+        self._is_shared = can_write(admin, MARKER_TOPIC, visible)
+        if (self._is_shared or MARKER_TOPIC in visible) and not denial(admin, MARKER_TOPIC, "read"):
+            ensure_topic(admin, MARKER_TOPIC, partitions=1, config=MARKER_CONFIG)
+            self._markers = stored_markers(task, MARKER_TOPIC)
+        else:
+            self._is_shared = False
+        self._private = {
+            each
+            for each in visible
+            if each.startswith(f"{MARKER_TOPIC}.") and not denial(admin, each, "read", "write")
+        }
+        source.has_markers = True
+        if not self._is_shared:
+            self._create_private(source.topics())
+        moved = stored_markers(task, *self._private)
+        self._unsent = {x for x in self._markers.keys() - moved.keys() if self._private_topic(x)}
+        self._markers |= moved
+        self._discover_at = time.monotonic() + _DISCOVERY_S
 
-    def records(self) -> list[tuple[str, bytes]]:
-        """The keys and values to commit with a batch. Call it before the batch is sent."""
-        if not self._source.has_markers:
+    def _discover(self) -> None:
+        """Copy the markers to the private topics that an operator has created since the start."""
+        admin, renamed = self._task.admin, self._options.renamed
+        places = {name: marker_topic(renamed(name)) for name in self._markers}
+        found = visible_topics(admin).intersection(places.values()) - self._private
+        new = {each for each in found if not denial(admin, each, "read", "write")}
+        self._private |= new
+        self._unsent.update(name for name, topic in places.items() if topic in new)
+        self._discover_at = time.monotonic() + _DISCOVERY_S
+
+    def _private_topic(self, name: str) -> str | None:
+        topic = marker_topic(self._options.renamed(name))
+        return topic if topic in self._private else None
+
+    def _create_private(self, names: Iterable[str]) -> None:
+        """Without a grant, the source stops relying on markers and reports what sinks miss."""
+        admin, topics = self._task.admin, filter(is_topic_name, map(self._options.renamed, names))
+        for topic in set(map(marker_topic, topics)) - self._private:
+            try:
+                admin.check_permission("read", topic)
+                admin.check_permission("write", topic)
+                ensure_topic(admin, topic, partitions=1, config=MARKER_CONFIG)
+                self._private.add(topic)
+            except NotAllowedError as error:
+                self._task.context.warn(f"snapshots remove no rows from sinks: {error}")
+                self._source.has_markers = False
+
+    def records(self, topics: Collection[str]) -> list[tuple[str, str, bytes]]:
+        """The topic, key and value of each record to commit with a batch for these topics.
+
+        Call it before the batch is sent.
+        """
+        if not (self._is_shared or self._private or self._source.has_markers):
             return []
-        events, markers, changed = self._source.snapshot_events(), self._markers, {}
+        events = self._source.snapshot_events()
+        self._unsent.update(self._update(events))
+        if self._is_shared and time.monotonic() >= self._discover_at:
+            self._discover()
+        if not self._unsent:
+            return []
+        if self._is_shared and self._private:  # leaving the shared topic needs no restart
+            self._is_shared = not denial(self._task.admin, MARKER_TOPIC, "write")
+        if not self._is_shared:
+            self._create_private(self._unsent)
+        places = {name: self._private_topic(name) for name in sorted(self._unsent)}
+        due = {None, *islice(dict.fromkeys(places.values()), _EXTRA_TOPICS_MAX)}
+        due.update(map(marker_topic, topics), map(places.get, (*events.started, *events.ended)))
+        records = []
+        for name, private in places.items():
+            if private in due:
+                self._unsent.remove(name)
+                value = msgspec.json.encode(replace(self._markers[name], has_moved=bool(private)))
+                targets = (private, MARKER_TOPIC if self._is_shared else None)
+                records += [(each, self._prefix + name, value) for each in targets if each]
+        return records
+
+    def _update(self, events: SnapshotEvents) -> dict[str, Marker]:
+        """Apply a batch's events; return the changed markers."""
+        markers, changed = self._markers, {}
         for name in (events.tables.keys() - markers.keys()).union(events.started):
             topic, table = self._options.renamed(name), events.tables[name]
             marker = Marker(connector=self._task.connector.name, topic=topic, table=table)
@@ -172,7 +356,7 @@ class MarkerWriter:
                 defined = _defined(changed.get(name, marker), markers.get(name, marker), *now)
                 changed |= {name: defined} if defined != markers.get(name) else {}
         markers |= changed
-        return [(self._prefix + name, msgspec.json.encode(each)) for name, each in changed.items()]
+        return changed
 
     def _started(self, marker: Marker, last: Marker | None) -> Marker:
         ends = {}

@@ -11,11 +11,13 @@ import msgspec
 from streambus_client import ClientError
 from streambus_connect._runtime.cluster import ensure_topic
 from streambus_connect._runtime.progress import measure
+from streambus_connect._runtime.sharing import can_write, visible_topics
 from streambus_connect._runtime.status import (
     STATUS_CONFIG,
     STATUS_INTERVAL_S,
     STATUS_TOPIC,
     describe_snapshot,
+    status_topic,
 )
 
 if TYPE_CHECKING:
@@ -53,6 +55,16 @@ def log_snapshots(task: Task, ended: Event) -> None:
             _log.info("%s", describe_snapshot(snapshot))
 
 
+def _open_status_topic(task: Task) -> str:
+    """Choose the topic by the rule of `sharing`, and create it if it is missing."""
+    private, visible = status_topic(task.connector.name), visible_topics(task.admin)
+    choices = [private, STATUS_TOPIC] if private in visible else [STATUS_TOPIC]
+    topic = next((each for each in choices if can_write(task.admin, each, visible)), private)
+    if topic not in visible:
+        ensure_topic(task.admin, topic, partitions=1, config=STATUS_CONFIG)
+    return topic
+
+
 def publish(task: Task, ended: Event, has_published: Event) -> None:
     """Publish each change of state at once, progress soon, and otherwise periodically."""
     published: object = None
@@ -71,9 +83,8 @@ def publish(task: Task, ended: Event, has_published: Event) -> None:
                 continue
             published, published_progress, published_at = summary, progress, time.monotonic()
             try:
-                ensure_topic(task.admin, STATUS_TOPIC, partitions=1, config=STATUS_CONFIG)
                 key = f"{status.name}/{status.owner}/{status.task}"
-                producer.send(STATUS_TOPIC, msgspec.json.encode(status), key=key)
+                producer.send(_open_status_topic(task), msgspec.json.encode(status), key=key)
             except ClientError as error:
                 if error.retriable:
                     published = None

@@ -13,7 +13,7 @@ from streambus_connect._failure_points import failure_points
 from streambus_connect._plugin import Limits, Source
 from streambus_connect._rows.tables import TableSource
 from streambus_connect._runtime.checkpoints import Checkpoints, stored_position
-from streambus_connect._runtime.markers import MARKER_TOPIC, MarkerWriter
+from streambus_connect._runtime.markers import MarkerWriter
 from streambus_connect._runtime.routing import Router
 from streambus_connect.errors import FatalError
 
@@ -23,8 +23,8 @@ if TYPE_CHECKING:
     from streambus_connect._config.options import SourceOptions
     from streambus_connect._runtime.task import Task
 
-_PARTITIONS_MAX = 998
-"""A transaction may write to 1,000 partitions, and the checkpoint and the markers take two."""
+_PARTITIONS_MAX = 999
+"""A transaction may write to 1,000 partitions, and the checkpoint takes one."""
 _MOVED_INTERVAL_S, _IDLE_INTERVAL_S = 1, 10
 """The time between checkpoints without records, if the position has moved and if it has not."""
 _STANDBY_S = 60
@@ -103,18 +103,19 @@ def _copy(
             raise FatalError(
                 f"invalid record ({origin}): {reason}", remedy="set dead_letters to skip it"
             )
-        if routed.partitions_max() > _PARTITIONS_MAX and limits.records_max > 1:
+        marked = markers.records(routed.records) if markers else []
+        partitions = routed.partitions_max() + len({topic for topic, _, _ in marked})
+        if partitions > _PARTITIONS_MAX and limits.records_max > 1:
             return limits._replace(records_max=min(limits.records_max, _PARTITIONS_MAX) * 9 // 10)
 
         encoded = msgspec.json.encode(position)
         interval_s = _IDLE_INTERVAL_S if encoded == committed else _MOVED_INTERVAL_S
-        marked = markers.records() if markers else []
         if records or marked or started >= committed_at + interval_s:
             subject = "records" if records else "position"
             with checkpoints.commit(position, subject) as transaction:
                 routed.send(transaction, source.keyless_partition)
-                for key, value in marked:
-                    transaction.send(MARKER_TOPIC, value, key=key, partition=0)
+                for topic, key, value in marked:
+                    transaction.send(topic, value, key=key, partition=0)
             committed, committed_at = encoded, time.monotonic()
             task.status.dead_letters += len(routed.invalid)
             task.on_progress(len(records) - len(routed.invalid))

@@ -19,6 +19,11 @@ State = Literal[
 ]
 
 
+def status_topic(name: str) -> str:
+    """The private topic for a connector's reports. All connectors share `STATUS_TOPIC`."""
+    return f"{STATUS_TOPIC}.{name}"
+
+
 class Status(msgspec.Struct, kw_only=True):
     """The status of one task. Its record's key is ``name/owner/task``.
 

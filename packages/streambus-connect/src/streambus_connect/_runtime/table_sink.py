@@ -58,7 +58,7 @@ class TableAttempt(OrderedAttempt):
         self, task: Task, options: BatchSinkOptions, sink: TableSink, producer: Producer
     ) -> None:
         super().__init__(task, options, sink, producer)
-        self._markers = MarkerReader(task)
+        self._markers = MarkerReader(task, warns=sink.is_copy)
         self._compaction = CompactionCheck(task.admin, self._coverage, deletes=sink.is_copy)
         self._reviewed: dict[str, list[Marker]] = {}
         self._resume_at: dict[str, float] = {}  # of the paused topics
@@ -178,7 +178,7 @@ class TableAttempt(OrderedAttempt):
 
     def _review(self) -> None:
         """Act on new markers. No record is written before the markers that precede it are read."""
-        if self._markers.refresh():
+        if self._markers.refresh({each.topic for each in self._buffer}):
             found = {x: each[0] for x, each in self._markers.by_topic.items() if len(each) == 1}
             self._sink.source_tables = {x: each.table for x, each in found.items()}
             self._sink.definitions = {x: y.definition for x, y in found.items() if y.definition}

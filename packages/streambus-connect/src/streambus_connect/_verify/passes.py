@@ -156,7 +156,7 @@ class Passes:
         return bool(pair.copy.key) and not unexamined
 
     def _begin(self, pairs: list[Pair]) -> None:
-        self._markers.refresh()
+        self._markers.refresh({each.topic for each in self._pairs})
         for pair in pairs:
             name, last = pair.table.name, pair.result
             pair.result = Result(source=last.source, table=name, sink=last.sink)
@@ -196,7 +196,7 @@ class Passes:
     def _require_unaltered(self, pairs: list[Pair]) -> None:
         """A migration or a snapshot changes rows without changes, and may move excluded data."""
         tables = self._source.tables(stored_position(self._task))
-        self._markers.refresh()
+        self._markers.refresh({each.topic for each in self._pairs})
         for pair in (each for each in pairs if each.result.destination):
             with pair.step():
                 if (

@@ -1,6 +1,6 @@
-"""The page of the connectors, read from their status topic with the caller's permissions.
+"""The page of the connectors, read from their status topics with the caller's permissions.
 
-Any writer of that topic can store anything there, so each field is checked and shortened.
+Any writer of such a topic can store anything there, so each field is checked and shortened.
 """
 
 from __future__ import annotations
@@ -9,6 +9,7 @@ import json
 from collections import defaultdict
 from typing import TYPE_CHECKING, Any
 
+from streambus_broker.controller.acl_checks import is_allowed
 from streambus_broker.http.console.positions import PageCursor
 from streambus_broker.http.console.query import And
 from streambus_broker.http.console.render import escape_controls
@@ -21,9 +22,12 @@ if TYPE_CHECKING:
     from streambus_broker.http.console.page_request import Context, PageRequest
 
 _TOPIC = "_connect.status"
+"""The shared topic. A connector's private topic adds a dot and its name, and takes precedence."""
 _LOST_AFTER_MS = 30_000
 """A task reports every ten seconds."""
 _RECORDS_MAX, _BYTES_MAX, _TIME_MAX_S = 20_000, 8 * 2**20, 2
+_PRIVATE_RECORDS_MAX = 500
+"""Ten seconds of reports from a hundred busy tasks."""
 _VALUE_BYTES_MAX, _TASKS_MAX, _WARNINGS_MAX = 256 * 1024, 1000, 20
 _Task = dict[str, Any]
 
@@ -32,26 +36,46 @@ async def connectors_page(page: PageRequest) -> Context:
     """Build the template context.
 
     Raises:
-        RefusedError: The caller may not read the status topic.
+        RefusedError: The caller may read no status topic.
     """
-    page.connection.authorize(FetchRequest(0, 0, 0, (FetchPartition(_TOPIC, 0, 0, -1, 0),)))
-    newest: dict[bytes | None, _Task | None] = {}
-    problems = []
-    if topic := page.broker.node.state.topics.get(_TOPIC):
+    state = page.broker.node.state
+    readable = [
+        name
+        for name in (*(x for x in state.topics if x.startswith(f"{_TOPIC}.")), _TOPIC)
+        if is_allowed(state, page.caller, "read", "topic", name)
+    ]
+    if not readable:
+        page.connection.authorize(FetchRequest(0, 0, 0, (FetchPartition(_TOPIC, 0, 0, -1, 0),)))
+    budget, problems, is_partial = Budget(_BYTES_MAX, _TIME_MAX_S), [], False
+    tasks: list[_Task] = []
+    for name in readable:
+        if not (topic := state.topics.get(name)):
+            continue
+        if budget.is_exhausted:
+            is_partial = True
+            break
+        owner = name[len(_TOPIC) + 1 :]
         found = await find(
-            page.reader, _TOPIC, await page.reader.fetch_ranges(topic), And(()), bounds={},
-            count=_RECORDS_MAX, budget=Budget(_BYTES_MAX, _TIME_MAX_S), start=PageCursor(),
+            page.reader, name, await page.reader.fetch_ranges(topic), And(()), bounds={},
+            count=_PRIVATE_RECORDS_MAX if owner else _RECORDS_MAX, budget=budget,
+            start=PageCursor(),
         )  # fmt: skip
-        problems = [f"Cannot read {_TOPIC}: {each}" for each in found.problems.values()]
+        problems += [f"Cannot read {name}: {each}" for each in found.problems.values()]
+        newest: dict[bytes | None, _Task | None] = {}
         for record in found.records:
-            if record.key not in newest and len(newest) < _TASKS_MAX:
+            if record.key not in newest and len(tasks) + len(newest) < _TASKS_MAX:
                 newest[record.key] = _parse(record.value or b"", page.now_ms)
                 await page.turn.yield_if_expired()
-        if found.rest is not None or len(newest) == _TASKS_MAX:
-            problems.append("Only the newest reports were read, so connectors may be missing.")
+        is_partial |= found.is_stopped if owner else found.rest is not None
+        is_partial |= len(tasks) + len(newest) == _TASKS_MAX
+        known = {each["name"] for each in tasks}
+        reports = filter(None, newest.values())
+        tasks += [x for x in reports if owner in ("", x["name"]) and x["name"] not in known]
+    if is_partial:
+        problems.append("Only the newest reports were read, so connectors may be missing.")
     return {
         "title": "Connectors",
-        "tasks": _current(filter(None, newest.values())),
+        "tasks": _current(tasks),
         "problems": problems,
         "command": "streambus connect status FILE",
     }

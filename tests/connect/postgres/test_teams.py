@@ -1,0 +1,191 @@
+"""On a secured cluster, one team's connectors can neither read nor change those of another."""
+
+import threading
+from fnmatch import fnmatchcase
+
+import msgspec
+import pytest
+
+from streambus_broker import EmbeddedBroker
+from streambus_connect._rows.tables import TableId
+from streambus_connect._runtime import markers
+from streambus_connect._runtime.cluster import Cluster, ensure_topic
+from streambus_connect._runtime.markers import MARKER_TOPIC, Marker, MarkerReader, marker_topic
+from streambus_connect._runtime.publisher import publish
+from streambus_connect._runtime.status import STATUS_TOPIC
+from tests.broker.secured import Certificates
+from tests.connect.commands import paste, rows
+from tests.connect.pipeline import Pipeline
+
+TOPIC = "shop.public.t"
+SHARED = [f"{x} {topic}" for x in ("read", "write") for topic in (MARKER_TOPIC, STATUS_TOPIC)]
+
+
+class Secured(Pipeline):
+    """Connectors and commands run as the user `team`. `root` is the administrator's client."""
+
+    def __init__(self, broker, folder, certificates, monkeypatch):
+        super().__init__(broker, folder)
+        self._users = {each: certificates.user(each) for each in ("admin", "team")}
+        self._monkeypatch = monkeypatch
+        self.root_cluster, self.cluster = (
+            Cluster(broker.address, each) for each in self._users.values()
+        )
+        self.admin = self.enter_context(self.cluster.admin())
+        self.root = self.enter_context(self.root_cluster.admin())
+        self.producer = self.enter_context(self.root_cluster.producer())
+        own = ("shop.*", "_connect.checkpoints.*")
+        grants = [f"{x} {each}" for x in ("read", "write", "manage") for each in own]
+        self.root.alter_grants("team", add=[*grants, "read group:connect-*"])
+        self._log_in("team")
+
+    def _log_in(self, user):
+        self._monkeypatch.setenv("STREAMBUS_PROFILE", str(self._users[user].authority.parent))
+
+    def follow_check(self, copies, code=0):
+        """Run the commands that `check` prints about internal topics; return all those remedies."""
+        shop, copy = ({x: copies.settings[x]} for x in ("shop", "copy"))
+        found = rows(self, "check", self.file("all", sources=shop, sinks=copy), code=code)
+        remedies = [each["remedy"] for each in found if "_connect." in each["problem"]]
+        self._log_in("admin")
+        for each in remedies:
+            if each.startswith("streambus "):
+                paste(each)
+        self._log_in("team")
+        return remedies
+
+    def mark(self, place, topic, connector, **more):
+        ensure_topic(self.root, place, partitions=1)
+        marker = Marker(connector=connector, topic=topic, table=TableId("a", "b", "c"), **more)
+        self.producer.send(place, msgspec.json.encode(marker), key=f"{connector}/{topic}")
+
+
+@pytest.fixture
+def pipeline(tmp_path, monkeypatch):
+    certificates = Certificates(tmp_path / "certificates")
+    with (
+        EmbeddedBroker(security=certificates.broker(1)) as broker,
+        Secured(broker, tmp_path, certificates, monkeypatch) as opened,
+    ):
+        yield opened
+
+
+@pytest.fixture
+def copies(copies):
+    del copies.settings["lake"]
+    copies.settings["copy"]["follow_migrations"] = True
+    copies.sql("create table t (id int primary key); insert into t values (1), (2)")
+    return copies
+
+
+def truncate(copies, number):
+    """Only a marker tells the sink to remove the rows."""
+    copies.sql(f"truncate t; insert into t values ({number})")
+    copies.settle("t")
+    assert copies.followed == []
+    for status in (each.status for each in copies.running.values()):
+        assert (status.error, [x for x in status.warnings if "_connect" in x]) == (None, [])
+
+
+def report(copies, records):
+    """Publish a status of the sink, and check that the command shows it."""
+    task, ended = copies.pipeline.task(copies.file("copy")), threading.Event()
+    task.status.records = records
+    ended.set()
+    publish(task, ended, threading.Event())
+    assert [x["records"] for x in rows(copies.pipeline, "status", copies.file("copy"))] == [records]
+
+
+def test_printed_grants_suffice_and_name_no_shared_topic(pipeline, copies, monkeypatch):
+    monkeypatch.setattr(markers, "_EXTRA_TOPICS_MAX", 1)
+    copies.sql("create schema z; create table z.empty (id int primary key)")
+    copies.settings["shop"]["tables"].append("z.*")
+    granted = {each.split()[4].strip("'") for each in pipeline.follow_check(copies, code=8)}
+    assert granted == {
+        *(f"_connect.status.{each}" for each in ("shop", "copy")),
+        *(f"_connect.snapshots.shop.{each}" for each in ("public.tables", "z.tables", "*")),
+    }
+    assert pipeline.follow_check(copies) == []
+    copies.settle("t")
+    truncate(copies, 3)
+    copies.running["copy"].wait(lambda: copies.sql("select to_regclass('copy.empty')")[0][0])
+
+
+def test_pipeline_keeps_its_shared_grants_and_leaves_them_without_a_snapshot(pipeline, copies):
+    def marker():
+        reader = MarkerReader(pipeline.task(copies.file("copy")))
+        reader.refresh()
+        return reader.by_topic[TOPIC][0]
+
+    pipeline.root.alter_grants("team", add=SHARED)
+    for topic in (MARKER_TOPIC, STATUS_TOPIC):
+        pipeline.root.create_topic(topic, partitions=1, config=markers.MARKER_CONFIG)
+    copies.settle("t")
+    truncate(copies, 3)
+    report(copies, 1)
+    before = marker()
+
+    copies.stop("shop")
+    assert "--remove" not in str(pipeline.follow_check(copies))
+    assert [each.split()[:2] for each in pipeline.follow_check(copies)] == [["keep", "shop"]]
+    copies.start("shop")
+    copies.running["shop"].wait(lambda: marker().has_moved)
+    pipeline.follow_check(copies)
+    assert not set(SHARED) & set(pipeline.root.alter_grants()["team"])
+    assert pipeline.follow_check(copies) == []
+    assert marker() == msgspec.structs.replace(before, has_moved=True)
+    truncate(copies, 4)
+    report(copies, 2)
+
+
+def test_new_sink_of_a_source_on_the_shared_topic_says_how_to_get_markers(
+    pipeline, copies, monkeypatch
+):
+    monkeypatch.setattr(markers, "_DISCOVERY_S", 0.2)
+    team = pipeline.cluster, pipeline.admin
+    pipeline.cluster, pipeline.admin = pipeline.root_cluster, pipeline.root
+    copies.start("shop")
+    pipeline.cluster, pipeline.admin = team
+    pipeline.root.alter_grants(
+        "team", add=[f"{x} {MARKER_TOPIC}.shop.*" for x in ("read", "manage")]
+    )
+    copies.start("copy")
+    sink = copies.running["copy"]
+    paste(sink.wait(lambda: sink.status.warnings)[0], "-b", pipeline.address)
+    copies.settle("t")
+    copies.sql("truncate t; insert into t values (3)")
+    copies.settle("t")
+    assert copies.followed == []
+
+
+def read(pipeline, *grants):
+    pipeline.root.alter_grants("team", add=grants)
+    task = pipeline.task(pipeline.sink(type="delta", path="lake", mode="cdc", topics=["*"]))
+    reader = MarkerReader(task)
+    reader.refresh([TOPIC])
+    return [(x.connector, x.time_ms) for x in reader.by_topic.get(TOPIC, [])], task.context.warnings
+
+
+def test_sink_that_may_read_everything_believes_only_the_topics_own_markers(pipeline):
+    pipeline.mark(marker_topic(TOPIC), TOPIC, "shop", time_ms=1)
+    for place in (MARKER_TOPIC, marker_topic("other.public.t")):
+        for connector in ("shop", "other"):
+            pipeline.mark(place, TOPIC, connector, time_ms=2)
+    found, [warning] = read(pipeline, "read *")
+    assert found == [("shop", 1)]
+    assert f"ignoring a snapshot of {TOPIC}" in warning
+
+
+def test_sink_warns_once_its_source_has_moved_to_a_topic_that_it_may_not_read(pipeline):
+    for has_moved in (False, True):
+        pipeline.mark(MARKER_TOPIC, TOPIC, "shop", has_moved=has_moved)
+        found, warnings = read(pipeline, f"read {MARKER_TOPIC}")
+        assert found == [("shop", 0)]
+        assert [f"read {marker_topic(TOPIC)}" in each for each in warnings] == [True] * has_moved
+
+
+@pytest.mark.parametrize("topic", ["co.a.public.t", "co.a.t", "a-orders", "a.", "a" * 247 + ".t"])
+def test_grants_for_a_pattern_cover_the_markers_of_its_topics(topic):
+    assert len(marker_topic(topic)) <= 249
+    for pattern in (topic, *(f"{topic[:n]}*" for n in range(len(topic) + 1))):
+        assert any(fnmatchcase(marker_topic(topic), x) for x in markers.marker_patterns([pattern]))
