@@ -77,6 +77,11 @@ def test_a_settings_file_overrides_the_image_but_abandons_no_data(earlier, tmp_p
     assert config.security == (str(volume / "security") if has_certificates else "")
     assert len(warnings) == bool(earlier)
     assert load_config(str(file), image, {"data_dir": str(mounted)}).config.data_dir == str(mounted)
+    pinned = {name.replace("FALLBACK_", ""): value for name, value in image.items()}
+    insecure = {"insecure": True}
+    assert (
+        load_config(str(file), image | pinned, insecure)[0] == load_config(None, image, insecure)[0]
+    )
 
 
 @pytest.mark.parametrize("variable", ["STREAMBUS_DATA_DIR", "STREAMBUS_FALLBACK_DATA_DIR"])
@@ -133,6 +138,26 @@ def test_every_security_command_follows_the_settings_file(key, address, tmp_path
     names = own.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     assert x509.DNSName("bus.example") in names
     assert sorted(os.listdir()) == ["broker.toml", "chosen", "config"]
+
+
+@pytest.mark.parametrize("variable", ["STREAMBUS_DATA_DIR", "STREAMBUS_SECURITY"])
+def test_security_commands_keep_the_default_folder_while_only_it_has_a_ca(
+    variable, tmp_path, monkeypatch
+):
+    def security(*words):
+        return CliRunner().invoke(app, words)
+
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path / "config"))
+    assert security("init").exit_code == 0
+    monkeypatch.setenv(variable, "chosen")
+    for words in (["issue", "alice"], ["rotate"], ["renew"]):
+        done = security(*words)
+        assert (done.exit_code, "and not streambus-data/security" in done.stderr) == (0, True)
+    checked = security("check", "--timeout=0.1", f"--brokers=127.0.0.1:{free_ports(1)[0]}")
+    assert "streambus-data/security/broker.crt" in checked.stdout
+    assert security("init", "--profile", "second").exit_code == 0
+    assert "chosen" in security("issue", "bob").stdout
 
 
 @pytest.mark.parametrize("words", ["connect run f --http {}", "worker a:b --http=127.0.0.1:{}"])

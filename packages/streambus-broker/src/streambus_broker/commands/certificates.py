@@ -24,6 +24,7 @@ if TYPE_CHECKING:
 
 EXIT_FAILED, EXIT_USAGE = 1, 2
 SERVERS = "127.0.0.1:9092"
+_FORMER_DATA_DIR = Path("streambus-data")
 
 DataDir = Annotated[
     Path | None,
@@ -72,8 +73,13 @@ class LocalBroker(NamedTuple):
     settings: ResolvedSettings
 
 
-def locate(data_dir: Path | None, config: Path | None) -> LocalBroker:
+def locate(
+    data_dir: Path | None, config: Path | None, needed: str | None = "ca.key"
+) -> LocalBroker:
     """Find the folders as ``serve`` does. An explicit ``data_dir`` also holds the certificates.
+
+    Releases up to 0.8.0 ignored the settings. So without either flag, their default directory
+    counts if only it has the ``needed`` file.
 
     Raises:
         typer.Exit: The settings file, or the setting of one of the folders, is invalid.
@@ -88,11 +94,19 @@ def locate(data_dir: Path | None, config: Path | None) -> LocalBroker:
             _fail(f"wrong configuration: {problem}", EXIT_USAGE)
     directory = data_dir or Path(expand_path(settings.text("data_dir")))
     served = Path(expand_path(settings.text("security") or directory / "security"))
+    if needed and not (config or data_dir) and _is_only_in_former_folder(needed, served):
+        directory = data_dir = _FORMER_DATA_DIR
     folder = data_dir / "security" if data_dir else served
     if folder.resolve() != served.resolve():
-        source = settings.sources["security"]
+        source = settings.sources.get("security") or settings.sources["data_dir"]
         typer.echo(f"warning: `serve` uses {served} ({source}), and not {folder}", err=True)
     return LocalBroker(directory, folder, settings)
+
+
+def _is_only_in_former_folder(name: str, served: Path) -> bool:
+    with suppress(OSError):  # a folder that may not be read may well have the file
+        return (_FORMER_DATA_DIR / "security" / name).exists() and not (served / name).exists()
+    return False
 
 
 def bootstrap_ca(certificate: Path | None, key: Path | None) -> Authority:

@@ -81,7 +81,7 @@ def init(
     administrator's certificate becomes this user's client profile, which `streambus` uses from then
     on. Each further broker gets a subfolder, to be moved to its machine.
     """
-    data_dir, folder, settings = locate(data_dir, config)
+    data_dir, folder, settings = locate(data_dir, config, needed=None)
     staging = folder.parent / _STAGING_FOLDER
     profile_folder = Security.folder_of(profile)
     if folder.exists() or (profile_folder.exists() and not _is_left_over(profile_folder, staging)):
@@ -204,7 +204,7 @@ def check(
     from streambus_broker.commands.security_check import check_cluster
     from streambus_broker.security.local_check import check_data, check_folder, check_password
 
-    data_dir, certificates, _ = locate(data_dir, config)
+    data_dir, certificates, _ = locate(data_dir, config, needed="ca.crt")
     folders = [each for each in (certificates, Security.folder_of(profile)) if each.exists()]
     if not folders:
         _fail(
