@@ -200,6 +200,12 @@ def test_an_empty_folder_gives_up_records_only_on_request(service):
     def wait_for_refusal():
         wait_until(lambda: "processes/1/START_EMPTY" in service.get("/health")[1], pause_s=0.2)
         assert not list(folder.iterdir())
+        assert_absent()
+
+    def assert_absent():
+        wait_until(lambda: "process 1 has no data folder" in service.get("/health")[1], pause_s=0.2)
+        assert service.get("/health/ready")[0] == 503
+        assert 'process_up{node_id="1000101",process="1"} 0.0' in service.get("/metrics")[1]
 
     fill_two_processes(service)
     assert service.stop() == 0
@@ -210,6 +216,11 @@ def test_an_empty_folder_gives_up_records_only_on_request(service):
     wait_for_refusal()
     assert service.stop() == 0
     moved.replace(folder)
+    folder.parent.rename(moved)  # without any folder, there is no supervisor either
+    service.start()
+    assert_absent()
+    assert service.stop() == 0
+    moved.rename(folder.parent)
     service.start()
     assert read_all(service.address, PARTITIONS) == [[b"kept"]] * PARTITIONS
 

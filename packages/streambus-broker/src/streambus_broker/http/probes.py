@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+from itertools import starmap
 from typing import TYPE_CHECKING
 
-from streambus_broker.config.processes import split_node_id
+from streambus_broker.config.processes import FOLDER, split_node_id
+from streambus_broker.status.absent_processes import with_absent
 from streambus_broker.telemetry.health import Component, Health, ProcessState, combine_health
 
 if TYPE_CHECKING:
@@ -27,14 +29,20 @@ async def assess_host(
     broker: BrokerView, *, with_replicas: bool = False
 ) -> tuple[Health, list[str]]:
     """Return the result of `assess` for all processes behind this broker's HTTP port."""
+    node = broker.node
     if broker.call_supervisor is None:
-        return assess(broker, with_replicas=with_replicas)
+        health, behind = assess(broker, with_replicas=with_replicas)
+        if absent := with_absent(node.state, node.config.node_id, ()):
+            remedy = f"mount or restore the folder {FOLDER}/, and restart the service"
+            health = combine_health({0: health}, absent, remedy)
+        return health, behind
     answers = await broker.call_supervisor("gather", _TIMEOUT_S, "probe", with_replicas)
     states, progress = await broker.call_supervisor("states")
     healths = {
         index: Health(live, ready, uptime_ms, tuple(Component(*each) for each in components))
         for index, ((live, ready, uptime_ms, components), _) in answers.items()
     }
-    healths[split_node_id(broker.node.config.node_id)[1]] = broker.health()
-    combined = combine_health(healths, [ProcessState(*each) for each in states], progress)
+    healths[split_node_id(node.config.node_id)[1]] = broker.health()
+    states = with_absent(node.state, node.config.node_id, starmap(ProcessState, states))
+    combined = combine_health(healths, states, progress)
     return combined, [name for _, behind in answers.values() for name in behind]

@@ -20,6 +20,7 @@ from streambus_broker.errors import RefusedError, UncertainError
 from streambus_broker.processes.channel import Growth, GrowthCheck
 from streambus_broker.processes.layout import START_EMPTY
 from streambus_broker.processes.spreading import spread
+from streambus_broker.status.absent_processes import has_only_copies
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -66,18 +67,13 @@ class Resizer:
             return GrowthCheck(Growth.UNKNOWN)
         if me.replaced_by != NO_BROKER:
             return _blocked("this broker is being replaced")
-        records = [each for topic in state.topics.values() for each in topic.partitions]
         for index in indexes:
             if (other := state.brokers.get(self._id(index))) is None:
                 if me.maintenance:  # a new broker would get leaderships and replicas
                     return _blocked("more processes start when this host's maintenance ends")
                 continue
             # An empty process would leave the in-sync sets, and the restored folder stay out.
-            if not is_new_directory and any(
-                set(map(state.owner, each.in_sync)) <= {me.broker_id}
-                for each in records
-                if other.broker_id in each.replicas
-            ):
+            if not is_new_directory and has_only_copies(state, other.broker_id):
                 return _blocked(
                     f"{FOLDER}/{index} is missing or empty, and no other host has all its records:"
                     " mount or restore the folder, and restart the service; to give the records up,"

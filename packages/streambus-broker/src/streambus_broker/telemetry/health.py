@@ -108,12 +108,14 @@ class ProcessState(NamedTuple):
         node_id: Its broker's id.
         crashes: How often it has ended unexpectedly.
         silent_s: For how long it has been running without answering.
+        is_absent: Whether it cannot start, because its folder is missing or empty.
     """
 
     process: int
     node_id: int
     crashes: int = 0
     silent_s: float = 0.0
+    is_absent: bool = False
 
 
 def combine_health(
@@ -135,9 +137,14 @@ def combine_health(
         reasons = sorted(f"process {index}: {reason}" for reason, index in first.items() if reason)
         components.append(Component(parts[0].name, status, "; ".join(reasons) or None))
     missing = [each for each in states if each.process not in healths]
-    problem = "; ".join(f"process {each.process} does not answer" for each in missing)
+    reasons = [
+        f"process {each.process} {'has no data folder' if each.is_absent else 'does not answer'}"
+        for each in missing
+    ]
+    if progress and (not missing or any(each.is_absent for each in missing)):
+        reasons.append(progress)  # it has the remedy for a missing folder
     status = "failed" if missing else "degraded" if progress else "ok"
-    components.append(Component("processes", status, problem or progress or None))
+    components.append(Component("processes", status, "; ".join(reasons) or None))
     live = all(e.live for e in healths.values()) and all(e.silent_s < _HUNG_S for e in missing)
     ready = not missing and all(each.ready for each in healths.values())
     return Health(live, ready, max(each.uptime_ms for each in healths.values()), tuple(components))

@@ -45,6 +45,7 @@ from streambus_broker.http.metrics.security import security_metrics
 from streambus_broker.http.metrics.tiering import tier_metrics
 from streambus_broker.http.metrics.transactions import transaction_metrics
 from streambus_broker.network.calls import TimeSlice
+from streambus_broker.status.absent_processes import with_absent
 from streambus_broker.status.saturation import saturated_seconds
 from streambus_broker.telemetry.health import ProcessState
 from streambus_protocol import HAS_ACCELERATOR, ErrorCode
@@ -204,9 +205,12 @@ class Metrics:
 
     async def respond(self, name: str, request: Request) -> Response:
         """Respond to a scrape of one page, for this broker or for all processes of its host."""
-        broker = self._broker
+        broker, node = self._broker, self._node
         caller = request.scope.get("state", {}).get("caller")
-        more = health_metrics(await cluster_health(broker)) if name == "small" else ()
+        more = list(health_metrics(await cluster_health(broker))) if name == "small" else []
+        is_alone = name == "small" and broker.call_supervisor is None
+        if is_alone and (absent := with_absent(node.state, node.config.node_id, ())):
+            more += process_metrics(absent, ())
         text = await (
             self.render(name, more, caller)
             if broker.call_supervisor is None
@@ -235,7 +239,9 @@ class Metrics:
         pages = await call_supervisor("gather", _GATHER_TIMEOUT_S[name], "metrics", name, caller)
         if name == "small":
             states, _ = await call_supervisor("states")
-            more = chain(more, process_metrics(starmap(ProcessState, states), pages))
+            node = self._node
+            states = with_absent(node.state, node.config.node_id, starmap(ProcessState, states))
+            more = chain(more, process_metrics(states, pages))
         return await self._run(merge_pages(pages)) + await self._run(self._write(more, caller))
 
     async def _run(self, steps: Steps[bytes]) -> bytes:
