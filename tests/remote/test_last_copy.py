@@ -114,6 +114,46 @@ async def test_uploads_continue_in_an_empty_store_and_old_objects_may_return(sit
     await site.check()
 
 
+def test_routine_operations_raise_no_finding(tmp_path):
+    """Each step resembles a fault: a new key, lost objects, or records that the cluster lacks."""
+    key = tmp_path / "key"
+    key.write_text("ab" * 32)
+    site = Site(tiered_cluster(brokers=1, tier_key=str(key), backup_key=str(key)))
+    use_stores(site.cluster, {URL: site.bucket, "s3://b/b": SimulatedBucket(site.cluster.random)})
+
+    @site.cluster.run
+    async def _():
+        async def stays_quiet(seconds):
+            for _ in range(seconds):
+                await asyncio.sleep(1)
+                health = await site.admin("cluster_health")
+                codes = [each.code for each in (*health.problems, *health.warnings)]
+                assert not [e for e in codes if e.startswith(("tier", "backup", "queue"))]
+
+        await site.fill(5)
+        await site.admin("start_backup", "s3://b/b")
+        await site.admin("create_queue", "idle", "t")
+        await stays_quiet(3)
+        (tmp_path / "mounted").write_text("AB" * 32 + "\r\n")  # as a secret is deployed again
+        key.unlink()
+        key.symlink_to(tmp_path / "mounted")
+        await site.offload(2)
+        await stays_quiet(20)
+        await site.admin("delete_group", "idle")
+        known = site.objects("segment")
+        await site.write(5)
+        while site.objects("segment") == known:
+            await asyncio.sleep(0.0005)
+        await site.restart(1)  # between an upload and its commit
+        await stays_quiet(PASSES_S)
+        await site.check()
+        await site.admin("delete_topic", "t")
+        await site.admin("create_topic", "t")
+        await site.admin("alter_cluster", {"default_cleanup_policy": "compact"})
+        await stays_quiet(2 * PASSES_S)
+        assert not site.objects("segment")
+
+
 def test_a_replaced_key_file_stops_local_deletion(tmp_path):
     key = tmp_path / "key"
     key.write_text("11" * 32)

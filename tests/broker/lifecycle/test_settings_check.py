@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from streambus_broker import BrokerConfig
+from streambus_broker import BrokerConfig, EmbeddedBroker
 from streambus_broker.commands.serve import run_arguments
 from streambus_broker.commands.supervision import restart_obstacle
 from streambus_broker.config.addresses import split_address
@@ -35,6 +35,13 @@ def test_check_reports_mistakes_and_writes_nothing(
     assert run_arguments(["--config", str(path), "--check-config"]) == code
     assert said in "".join(capsys.readouterr())
     assert list(tmp_path.iterdir()) == [path]
+
+
+def test_check_passes_beside_the_broker_that_holds_the_ports_and_the_directory(tmp_path, request):
+    request.addfinalizer(gc.enable)
+    with EmbeddedBroker(data_dir=str(tmp_path)) as broker:
+        flags = ["--data-dir", str(tmp_path), "--listen", broker.address, "--check-config"]
+        assert run_arguments(flags) == 0
 
 
 def test_restart_needs_its_node_id_a_writable_directory_and_free_ports(tmp_path):
