@@ -50,7 +50,7 @@ class Site:
 
 @pytest.fixture(params=["native", "kafka"])
 def play(request):
-    def run(story, brokers=1, **settings):
+    def run(story, brokers=1, retried_offset=0, **settings):
         cluster = SimulatedCluster(brokers=brokers, **settings)
 
         @cluster.run
@@ -61,7 +61,7 @@ def play(request):
                 site = Site(cluster, admin, request.param)
                 assert await site.send() == 0
                 await story(site)
-                assert await site.send() == 0
+                assert await site.send() == retried_offset
 
     return run
 
@@ -112,6 +112,38 @@ def test_retry_at_a_replica_that_never_had_the_batch(play):
         await until(lambda: leader(site.cluster, "t") not in (None, before))
 
     play(story, brokers=2)
+
+
+@pytest.mark.parametrize("limit", ["broker_packed_max", "partition_packed_max"])
+def test_full_table_forgets_the_longest_idle_producers_on_request(play, limit):
+    async def story(site):
+        setattr(site.node.producer_limits, limit, 2)
+        for number in range(1, 30, 2):
+            assert await site.send(100 + number) == number
+            assert await site.send(200 + number) == number + 1
+        assert len(site.node.logs["t", 0].producers) == 12
+        assert await site.send(219) == 20
+        assert not (await site.admin.cluster_health()).problems
+
+    play(story, producers_max=10, producers_evict_when_full=True, retried_offset=31)
+
+
+@pytest.mark.parametrize(("age_ms", "known"), [(3_600_000, 14), (60_000, 41)])
+def test_copied_history_fills_the_table_only_if_its_producers_may_retry(play, age_ms, known):
+    async def story(site):
+        other = 3 - site.node.config.node_id
+        target = site.cluster.machines[other].broker.node
+        target.producer_limits.partition_packed_max = 20
+        site.time_ms -= age_ms
+        site.node.store.advance_log_start(site.node.logs["t", 0], 1)
+        for producer in range(100, 140):
+            await site.send(producer)
+        await site.admin.reassign({("t", 0): [other]})
+        await until(lambda: leader(site.cluster, "t") and site.node is target)
+        assert len(target.logs["t", 0].producers) == known
+        assert await site.send(139) == 40
+
+    play(story, brokers=2, retried_offset=0 if known == 41 else 41, producers_max=10)
 
 
 def test_full_table_refuses_only_new_producers_and_shows_in_health(play):

@@ -491,6 +491,11 @@ class BrokerConfig(ConfigAliases):
         " more are packed, and then new ones wait",
         minimum=10, maximum=100_000_000,
     )  # fmt: skip
+    producers_evict_when_full: bool = setting(
+        False,
+        "forget the longest idle producers instead of making new ones wait; a retry of a forgotten"
+        " producer may be stored twice",
+    )
     producer_idle_ms_max: int = setting(
         DAY_MS,
         "time in ms after which a partition expires the state of an idle producer; retries are"

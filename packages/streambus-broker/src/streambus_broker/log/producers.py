@@ -22,8 +22,12 @@ limit never forgets a producer that may still retry:
 1. Beyond the partition's or the broker's limit, the longest idle producers are *packed*: their
    state is kept as the bytes of its snapshot row, and unpacked when they write again.
 2. A packed producer is forgotten when it expires, or earlier if many are packed. It is never
-   forgotten within `RETRY_WINDOW_S` of its last write.
+   forgotten within `RETRY_WINDOW_S` of its last write. For a replica that copies history, the
+   log's timestamps date that write.
 3. If no more can be packed, the leader refuses new producers with ``TOO_BUSY``.
+
+With ``producers_evict_when_full``, the operator prefers a possible duplicate to that wait: each
+replica then forgets its longest idle packed producers instead.
 
 Source: KIP-98, KIP-360.
 """
@@ -33,6 +37,7 @@ from __future__ import annotations
 import math
 import weakref
 from collections import OrderedDict
+from itertools import islice
 from operator import index
 from typing import TYPE_CHECKING, Any
 
@@ -42,7 +47,7 @@ from streambus_broker.errors import RefusedError
 from streambus_protocol import KAFKA_MAGIC, ErrorCode, NamedTuple
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Iterable, Iterator
+    from collections.abc import Callable, Collection, Iterable, Iterator
 
     from streambus_protocol import BatchHeader
 
@@ -78,11 +83,15 @@ class ProducerLimits:
         broker_max: The limit on unpacked producers across partitions.
         partition_packed_max: The limit on packed producers per partition, and so on its snapshot.
         broker_packed_max: The limit on packed producers across partitions; about 150 bytes each.
+        evicts: Whether a full table forgets producers, instead of refusing new ones.
         unpacked: The unpacked producers with their partitions, the longest idle first.
         packed_count: The number of packed producers across partitions.
     """
 
-    def __init__(self, partition_max: int = 2_000, broker_max: int = 100_000) -> None:
+    def __init__(
+        self, partition_max: int = 2_000, broker_max: int = 100_000, *, evicts: bool = False
+    ) -> None:
+        self.evicts = evicts
         self.partition_max = partition_max
         self.broker_max = broker_max
         self.partition_packed_max = 50_000
@@ -201,9 +210,19 @@ class ProducerStates:
     def is_full(self) -> bool:
         """Whether new producers are refused (rule 3)."""
         limits = self._limits
-        return (
+        return not limits.evicts and (
             len(self) >= limits.partition_max + limits.partition_packed_max
             or limits.count + limits.packed_count >= limits.broker_max + limits.broker_packed_max
+        )
+
+    @property
+    def excess(self) -> int:
+        """How many packed producers should make room once they cannot retry (rule 2)."""
+        limits = self._limits
+        return max(
+            len(self._packed) - limits.partition_packed_max // _PACKED_SHARE,
+            limits.packed_count - limits.broker_packed_max // _PACKED_SHARE,
+            0,
         )
 
     def epoch_of(self, producer_id: int) -> int:
@@ -241,8 +260,8 @@ class ProducerStates:
         if producer is None and self.is_full:
             raise SequenceError(
                 ErrorCode.TOO_BUSY,
-                "too many producers have written recently; reuse producers, or raise"
-                " producers_max and producers_per_partition_max",
+                "too many producers have written recently; reuse producers, raise producers_max"
+                " and producers_per_partition_max, or set producers_evict_when_full",
             )
         return original
 
@@ -295,7 +314,13 @@ class ProducerStates:
         self.discard(producer.producer_id)
         written = (self._round - producer.idle_rounds).to_bytes(_ROUND_BYTES, signed=True)
         self._packed[producer.producer_id] = written + msgpack.packb(producer.row())
-        self._limits.packed_count += 1
+        limits = self._limits
+        limits.packed_count += 1
+        if limits.evicts and (
+            len(self._packed) > limits.partition_packed_max
+            or limits.packed_count > limits.broker_packed_max
+        ):
+            self.discard(next(each for each in self._packed if each not in self.kept))
 
     def _idle_rounds(self, packed: bytes) -> int:
         return self._round - int.from_bytes(packed[:_ROUND_BYTES], signed=True)
@@ -329,11 +354,7 @@ class ProducerStates:
             producer.idle_rounds += 1
             if producer.idle_rounds > rounds_max and producer.producer_id not in self.kept:
                 self._pack(producer)
-        limits = self._limits
-        excess = max(
-            len(self._packed) - limits.partition_packed_max // _PACKED_SHARE,
-            limits.packed_count - limits.broker_packed_max // _PACKED_SHARE,
-        )
+        excess = self.excess
         expired_ids: list[int] = []
         for producer_id, packed in self._packed.items():  # the longest idle first
             idle = self._idle_rounds(packed)
@@ -344,6 +365,18 @@ class ProducerStates:
         for producer_id in expired_ids:
             self.discard(producer_id)
         return len(expired_ids)
+
+    def trim_history(self, newest_ms: int, now_ms: Callable[[], int | None]) -> None:
+        """Apply rule 2 while copying committed batches, whose highest timestamp is ``newest_ms``.
+
+        A new replica gets the producers of many days within seconds. If they all counted as recent,
+        it would refuse new producers once it leads.
+        """
+        if (excess := self.excess) and newest_ms < (now_ms() or 0) - RETRY_WINDOW_S * 1000:
+            for producer_id in list(
+                islice((e for e in self._packed if e not in self.kept), excess)
+            ):
+                self.discard(producer_id)
 
     def clear(self) -> None:
         """Forget all producers, because the log is reloaded or dropped."""

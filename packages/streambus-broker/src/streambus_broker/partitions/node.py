@@ -218,7 +218,9 @@ class Node:
         self.missing_producer_state: dict[int, Replica] = {}
         self.refused_batches = RefusedBatches()
         self.producer_limits = ProducerLimits(
-            config.producers_per_partition_max, config.producers_max
+            config.producers_per_partition_max,
+            config.producers_max,
+            evicts=config.producers_evict_when_full,
         )
         self.waits = FetchPurgatory()
         self.queue_record_bytes = 0
