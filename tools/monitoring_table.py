@@ -313,7 +313,7 @@ TABLE = (
             AlertRule(
                 "StreambusTransactionHangs", "streambus_transaction_open_seconds_max > 3600",
                 "5m", False, "A transaction has been open for an hour: its readers wait.",
-                "Find it with streambus transaction list, then abort it.",
+                "Find it with streambus transaction list. Aborting it discards its records.",
             ),
         ),
     ),

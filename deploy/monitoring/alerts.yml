@@ -176,7 +176,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "A transaction has been open for an hour: its readers wait."
-          description: "Find it with streambus transaction list, then abort it."
+          description: "Find it with streambus transaction list. Aborting it discards its records."
       - alert: StreambusBrokerNotReady
         expr: "streambus_ready == 0"
         for: 5m

@@ -402,10 +402,11 @@ class Broker(BrokerAliases):
         self.links = LinksApi(node, quorum, self.coordinators, self.schemas, self._environment)
         self.queues = QueuesApi(node, quorum, self.coordinators, self.jobs)
         self.tiering = TieringLoader(node, quorum, self.jobs, self._environment)
+        self._hanging = HangingTransactions(node, self.coordinators, quorum.transport)
         self.status = StatusReporter(
             node,
             quorum,
-            StallDetector(node, self.coordinators),
+            StallDetector(node, self.coordinators, self._hanging),
             self.health,
             self.queues.health_statuses,
             self.tiering,
@@ -463,8 +464,7 @@ class Broker(BrokerAliases):
         jobs.supervise("watch_office", self.registration.watch_leadership)
         jobs.every(CHECK_S, "in_sync_sets", in_sync.check)
         jobs.every(COORDINATE_S, "coordinate", self.coordinators.check)
-        hanging = HangingTransactions(node, self.coordinators, quorum.transport)
-        jobs.every(HANGING_S, "hanging_transactions", hanging.check)
+        jobs.every(HANGING_S, "hanging_transactions", self._hanging.check)
         jobs.every(EXPIRE_S, "expire_groups", self.coordinators.expire)
         unused = UnusedSettings(node, self.coordinators, quorum.propose)
         jobs.every(SETTINGS_CHECK_S, "expire_settings", unused.expire)

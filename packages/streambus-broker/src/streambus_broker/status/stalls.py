@@ -11,6 +11,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from streambus_broker.coordinators.service import CoordinatorService
+    from streambus_broker.coordinators.txn.hanging import HangingTransactions
     from streambus_broker.partitions.node import Node
     from streambus_broker.partitions.replica import Replica
 
@@ -31,11 +32,15 @@ class StallDetector:
     Args:
         node: This broker.
         coordinators: This broker's coordinators.
+        hanging: Asks the coordinators about long transactions.
     """
 
-    def __init__(self, node: Node, coordinators: CoordinatorService) -> None:
+    def __init__(
+        self, node: Node, coordinators: CoordinatorService, hanging: HangingTransactions
+    ) -> None:
         self._node = node
         self._coordinators = coordinators
+        self._hanging = hanging
         self._since_s: dict[tuple[Replica, str, int], float] = {}
 
     def check(self) -> None:
@@ -55,7 +60,8 @@ class StallDetector:
 
     def _condition_code(self, replica: Replica, kind: str, waited_s: float) -> str | None:
         if kind == "transaction_open":
-            if waited_s >= self._node.config.transaction_timeout_ms / 1000 + _ABORT_S:
+            is_old = waited_s >= self._node.config.transaction_timeout_ms / 1000 + _ABORT_S
+            if is_old and not self._hanging.is_confirmed(replica):
                 return "stable_offset_stuck"
             return kind if waited_s >= LONG_TRANSACTION_S else None
         assert replica.leading is not None

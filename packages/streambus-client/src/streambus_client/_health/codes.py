@@ -104,8 +104,10 @@ KINDS = {
         (WRITE,),
     ),
     "stable_offset_stuck": Kind(
-        "a transaction has blocked the readers of {partitions} beyond transaction_timeout_ms",
-        "Find it with `streambus transaction list`, and end it with `streambus transaction abort`.",
+        "a long transaction blocks the readers of {partitions}, and no coordinator confirms it",
+        "Restore its coordinator, and the network between the brokers. `streambus transaction list`"
+        " shows its client. `streambus transaction abort` discards its records, which that client"
+        " may never send again.",
         (READ,),
     ),
     "markers_overdue": Kind(
@@ -277,7 +279,7 @@ KINDS = {
     ),
     "transaction_open": Kind(
         "readers of {partitions} wait for a long transaction",
-        "It is aborted at its timeout; `streambus transaction list` shows its client.",
+        "Wait for its commit or its timeout; `streambus transaction list` shows its client.",
         is_warning=True,
     ),
     "brokers_disconnected": Kind(

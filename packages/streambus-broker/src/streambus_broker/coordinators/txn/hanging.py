@@ -3,7 +3,8 @@
 A coordinator stops tracking a partition once the partition has committed the transaction's marker.
 An unclean election can later remove the marker. Readers of committed records would then wait
 forever. So a leader asks the coordinator about each transaction that stays open, and writes a
-missing marker.
+missing marker. The response also tells health that a long transaction is within its timeout, which
+only the coordinator knows.
 
 Source: KIP-664, finding and aborting hanging transactions.
 """
@@ -39,6 +40,7 @@ if TYPE_CHECKING:
 CHECK_S = HANGING_S
 """The interval between checks for hanging transactions."""
 _TIMEOUT_S = 5.0
+_CONFIRMATION_S = 3 * CHECK_S  # outlasts a check that fails while the coordinator moves
 _IDLE_INTERVAL_S = 3600.0
 _REQUESTED_MAX = 1_000
 
@@ -66,7 +68,7 @@ async def resolve_outcomes(
 
 
 class HangingTransactions:
-    """Checks the idle transactions of the partitions that this broker leads.
+    """Checks the long transactions of the partitions that this broker leads.
 
     Args:
         node: This broker.
@@ -81,9 +83,17 @@ class HangingTransactions:
         self._coordinators = coordinators
         self._transport = transport
         self._last_writes: dict[OpenTransaction, object] = {}
+        # By partition id: the oldest open transaction's id and first offset.
+        self._oldest: dict[int, tuple[int, int]] = {}
+        self._confirmed_s: dict[int, float] = {}
+
+    def is_confirmed(self, replica: Replica) -> bool:
+        """Whether a coordinator has recently confirmed that it will end the oldest transaction."""
+        confirmed_s = self._confirmed_s.get(replica.partition_id)
+        return confirmed_s is not None and self._node.loop.time() - confirmed_s < _CONFIRMATION_S
 
     async def check(self) -> float | None:
-        """Check the transactions that have not changed since the previous call.
+        """Check the transactions that were idle, or blocked readers, since the previous call.
 
         Returns:
             Seconds until the next call, or None for the default interval once the coordination log
@@ -93,21 +103,40 @@ class HangingTransactions:
         if topic is None:
             return _IDLE_INTERVAL_S
         before, self._last_writes = self._last_writes, {}
+        oldest_before, self._oldest = self._oldest, {}
         for replica in self._node.replicas.values():
             self._last_writes |= self.open_transactions(replica)
-        idle: dict[int, list[OpenTransaction]] = {}
+            if opened := replica.stored.log.transactions.open:
+                self._oldest[replica.partition_id] = next(iter(opened.items()))
+        blocked = {key for key, oldest in self._oldest.items() if oldest_before.get(key) == oldest}
+        self._confirmed_s = {key: s for key, s in self._confirmed_s.items() if key in self._oldest}
+        suspects: dict[int, list[OpenTransaction]] = {}
         for each, last_write in self._last_writes.items():
             number = transaction_coordinator(each.transaction_id)
             may_be_lost = topic.partitions[number].partition_id in self._node.state.truncations
-            if may_be_lost or before.get(each) == last_write:
-                idle.setdefault(number, []).append(each)
+            is_blocking = each.partition_id in blocked and self._is_oldest(each)
+            if may_be_lost or is_blocking or before.get(each) == last_write:
+                suspects.setdefault(number, []).append(each)
         checks = [
             self._check(topic.partitions[number].leader, transactions[first:][:_REQUESTED_MAX])
-            for number, transactions in idle.items()
+            for number, transactions in suspects.items()
             for first in range(0, len(transactions), _REQUESTED_MAX)
         ]
         await asyncio.gather(*checks)  # an unavailable coordinator must not delay the others
         return None
+
+    def _is_oldest(self, transaction: OpenTransaction) -> bool:
+        oldest = self._oldest.get(transaction.partition_id)
+        return oldest is not None and oldest[0] == transaction.transaction_id
+
+    def _can_be_ended(self, transaction: OpenTransaction) -> bool:
+        """Whether its coordinator has enough in-sync replicas to store an outcome."""
+        state, number = self._node.state, transaction_coordinator(transaction.transaction_id)
+        topic = state.topics.get(COORDINATION_TOPIC)
+        if topic is None:
+            return False
+        live = set(topic.partitions[number].in_sync).intersection(state.live_brokers)
+        return len(live) >= state.min_in_sync(topic, number)
 
     def open_transactions(self, replica: Replica | None) -> dict[OpenTransaction, object]:
         """The open transactions of a leader replica, each with a token that changes on writes."""
@@ -141,6 +170,8 @@ class HangingTransactions:
             if state != State.OPEN:
                 commit = state == State.COMMITTED
                 await self.write_marker(each, self._last_writes[each], commit=commit)
+            elif self._is_oldest(each) and self._can_be_ended(each):
+                self._confirmed_s[each.partition_id] = self._node.loop.time()
 
     async def outcomes(self, broker_id: int, requested: Sequence[OpenTransaction]) -> Sequence[str]:
         """Run `resolve_outcomes` on the broker that coordinates the transactions.

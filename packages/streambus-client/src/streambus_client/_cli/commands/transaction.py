@@ -73,7 +73,8 @@ def abort(
         if dry_run:
             print_message(f"would abort transaction {number} of {found.client}, in {where}")
             return
-        confirm(f"Abort transaction {number} of {found.client}, in {where}?", yes=yes)
+        question = f"Abort transaction {number} of {found.client}, in {where}?"
+        confirm(f"An abort discards the records. {question}", yes=yes)
         admin.abort_transaction(number)
     print_message(f"aborted transaction {number}")
 
