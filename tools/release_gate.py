@@ -21,6 +21,7 @@ _LONG_DRILLS = {
     "upgrade": "test_upgrade_drill.py",
     "tiering": "remote and test_drill.py",
     "pipeline": "test_guides.py",
+    "migrations": "test_django_drill.py",
     "overload": "test_overload_drill.py",
     "workers": "test_worker_drill.py",
     "web": "web and test_drill.py",
@@ -32,6 +33,9 @@ STEPS = {
     "newest-python": """read -r minor path <<<"$(.ci/pythons "$PYTHON")" && echo "Python 3.$minor"
         export HATCH_PYTHON="$path" HATCH_DATA_DIR="$HATCH_DATA_DIR-3.$minor"
         "$HATCH" run test-parallel -m "not real_time" $JUNIT""",
+    "last-release": """
+        "$HATCH" run test-release -n 4 --dist worksteal -m "not real_time"
+        "$HATCH" run test-release --tier real-time""",
     "mutants": '"$HATCH" run mutants all',
     "accelerator": '"$HATCH" run fuzz protocol accelerator',
     "operators": '"$HATCH" run simulate cluster --operators --seeds 500',

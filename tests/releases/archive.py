@@ -85,3 +85,14 @@ def shared_prefix(commit, tmp_path_factory):
         if not record.read_text():
             record.write_text(str(installed(commit, tmp_path_factory.mktemp("release"))))
         return prefix_of(Path(record.read_text()))
+
+
+def connectors_of(version, folder):
+    """An archive with the package `streambus_connect` of a release, for ``PYTHONPATH``."""
+    releases = json.loads((FOLDER / "releases.json").read_text())
+    [commit] = (each["commit"] for each in releases if each["version"] == version)
+    path = folder / f"connect-{version}.zip"
+    command = ["git", "archive", "-o", path, f"{commit}:packages/streambus-connect/src"]
+    if subprocess.run(command, cwd=ROOT, capture_output=True).returncode:
+        pytest.skip(f"this clone does not reach back to commit {commit}: fetch its whole history")
+    return path

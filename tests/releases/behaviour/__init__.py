@@ -1,0 +1,1 @@
+"""Runs a release's own tests against today's packages."""

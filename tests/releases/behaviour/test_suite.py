@@ -1,0 +1,50 @@
+"""A release's public tests run, its internal ones do not, and only listed failures are accepted."""
+
+import pytest
+
+from tests.releases.behaviour import suite
+
+RELEASED = """
+import pytest
+from streambus_client import TopicPartition
+from streambus_client._removed import LIMIT
+
+SIZES = [LIMIT]
+
+@pytest.fixture
+def limit():
+    return LIMIT
+
+def name():
+    return str(TopicPartition("t", 0))
+
+@pytest.mark.parametrize("size", SIZES)
+def test_constant(size): assert size
+def test_fixture(limit): assert False
+def test_attribute(producer): assert producer._core
+def test_component(broker): assert broker.node
+def test_kept(): assert TopicPartition("t", 0).topic == "t"
+def test_changed(): assert name() == "former"
+"""
+KEPT, CHANGED = "tests/test_a.py::test_kept", "tests/test_a.py::test_changed"
+
+
+def tree(folder, source):
+    (folder / "tests").mkdir(parents=True)
+    (folder / "tests/test_a.py").write_text(source)
+    (folder / "pytest.ini").touch()
+    return folder
+
+
+@pytest.mark.parametrize(("expected", "status"), [([], 1), ([CHANGED], 0), ([CHANGED, KEPT], 1)])
+def test_exactly_the_listed_tests_may_fail(tmp_path, monkeypatch, expected, status):
+    monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")
+    tests = suite.prepare(tree(tmp_path, RELEASED), suite.surface_of("0.9.0"))
+    assert tests == [CHANGED, KEPT]
+    assert suite.run(tmp_path, tests, dict.fromkeys(expected, "a wrong name"), []) == status
+
+
+def test_slice_has_the_tests_that_reach_an_edit(tmp_path):
+    today = tree(tmp_path / "today", RELEASED.replace("return str", "return repr"))
+    release = tree(tmp_path / "release", RELEASED)
+    assert suite.prepare(release, suite.surface_of("0.9.0"), True, today) == [CHANGED]
