@@ -7,8 +7,9 @@ from tests.support.line import Line
 
 
 @pytest.fixture
-def shop(postgres):
-    """A source on an empty database, without a broker."""
+def shop(postgres, monkeypatch):
+    """A source on an empty database, without a broker. Load cannot reorder its records."""
+    monkeypatch.setattr(reader, "COPY_TURN_S", 60)
     driver = Driver(postgres.create_database())
     yield driver
     driver.stop()

@@ -58,8 +58,8 @@ class Driver:
         self.close()
         wait_until(lambda: not self.sql("select 1 from pg_replication_slots where active"))
 
-    def read(self, count=5000, *, confirm=True):
-        records, position = self.source.read(Limits(records_max=count, wait_s=0.01))
+    def read(self, count=5000, *, confirm=True, wait_s=0.01):
+        records, position = self.source.read(Limits(records_max=count, wait_s=wait_s))
         self.position = json.loads(json.dumps(position))
         if confirm:
             self.source.committed(position)

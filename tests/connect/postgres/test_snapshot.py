@@ -6,7 +6,7 @@ from random import Random
 import pytest
 from psycopg.conninfo import make_conninfo
 
-from streambus_connect._postgres import snapshot
+from streambus_connect._postgres import reader, snapshot
 from tests.connect.postgres.driver import TABLE, events, ids
 from tests.support.waiting import wait_until
 
@@ -239,7 +239,8 @@ def test_stream_continues_while_a_snapshot_awaits_a_transaction(shop):
 
 
 @pytest.mark.parametrize("seed", range(1))
-def test_random_writes_and_crashes_during_a_snapshot_replay_to_the_tables(shop, seed):
+def test_random_writes_and_crashes_during_a_snapshot_replay_to_the_tables(shop, monkeypatch, seed):
+    monkeypatch.setattr(reader, "COPY_TURN_S", 0)
     random, records = Random(seed), []
     shop.sql(
         "create table a (id int primary key, v int); create table b (like a including all)",

@@ -3,6 +3,8 @@
 
 from __future__ import annotations
 
+import time
+from contextlib import closing
 from types import EllipsisType
 from typing import TYPE_CHECKING, Any
 
@@ -14,12 +16,13 @@ from streambus_connect._postgres.catalog import (
     read_labels,
     read_types,
 )
-from streambus_connect._postgres.connection import identifier
+from streambus_connect._postgres.connection import REPEAT_S_MAX, Connection, Watchdog, identifier
 from streambus_connect._postgres.pgoutput import Row as Texts
 from streambus_connect._postgres.pgoutput import copied_row
 from streambus_connect._postgres.position import Position, parse_position
 from streambus_connect._postgres.shapes import Published
 from streambus_connect._postgres.source import PostgresSource
+from streambus_connect._postgres.spool import spooled
 from streambus_connect._postgres.values import encoding_of
 from streambus_connect._postgres.withheld import waiting_finding
 from streambus_connect._rows import comparison
@@ -43,6 +46,8 @@ _LIMITS = """
 
 class ComparedSource(PostgresSource):
     """Reads beside the running source. It uses neither the slot nor a long transaction."""
+
+    _watched: tuple[Connection, Watchdog] | None = None
 
     def tables(self, position: Json) -> dict[str, SourceTable]:
         """The selected tables other than outboxes, with the exclusions of a stored position."""
@@ -166,14 +171,34 @@ class ComparedSource(PostgresSource):
             yield from self._copy(f"{query} AND {condition}", "pg_catalog")
 
     def _copy(self, query: str, schemas: str) -> Iterator[list[Texts]]:
-        connection = self._connection
-        connection.execute(f"{_LIMITS} SET LOCAL search_path = {schemas}; COPY ({query}) TO STDOUT")
-        chunk: list[bytes] = []
-        size_bytes, has_ended = 0, False
-        while not has_ended:
-            lines, has_ended = connection.receive(0.05)
-            chunk += lines
+        statement = f"{_LIMITS} SET LOCAL search_path = {schemas}; COPY ({query}) TO STDOUT"
+        chunk: list[Texts] = []
+        size_bytes, codec = 0, self._connection.codec
+        for lines in self._lines(statement):
+            chunk += (copied_row(each, codec) for each in lines)
             size_bytes += sum(map(len, lines))
-            if chunk and (has_ended or size_bytes >= comparison.CHUNK_BYTES_MAX):
-                yield [copied_row(each, connection.codec) for each in chunk]
+            if size_bytes >= comparison.CHUNK_BYTES_MAX:
+                yield chunk
                 chunk, size_bytes = [], 0
+        if chunk:
+            yield chunk
+
+    def _lines(self, statement: str) -> Iterator[list[bytes]]:
+        """Repeat a COPY that has given way to another session before its first line was used."""
+        deadline = time.monotonic() + REPEAT_S_MAX
+        while True:
+            if not (self._watched and self._watched[0].is_idle):
+                connection = Connection(self.settings)
+                watchdog = Watchdog(connection, self._connection)
+                self._watched = connection, self._stack.enter_context(closing(watchdog))
+            connection, watchdog = self._watched
+            try:
+                connection.execute(statement)
+                for lines in filter(None, spooled(connection.copied())):
+                    deadline = 0
+                    yield lines
+            except OutageError:
+                if not watchdog.has_fired or time.monotonic() > deadline:
+                    raise
+            else:
+                return

@@ -2,14 +2,18 @@
 
 It uses only the simple query protocol, which replication connections require. An ordinary
 connection keeps no settings between statements: a pooler may share its session with an application.
+
+No other session waits long for our locks or snapshots. A statement that blocks one is cancelled and
+repeated, and a `Watchdog` ends a transaction that does.
 """
 
 from __future__ import annotations
 
+import math
 import select
 import threading
 import time
-from contextlib import contextmanager
+from contextlib import closing, contextmanager, suppress
 from typing import TYPE_CHECKING, Any, TypeVar
 
 import msgspec
@@ -57,10 +61,26 @@ _SESSION = """
 """
 _GATHER_S = 0.002
 """The pause before a wait for COPY data. It avoids waking up for each message."""
+_BLOCKS = "SELECT 1 FROM pg_locks WHERE NOT granted AND {} = ANY (pg_blocking_pids(pid)) LIMIT 1"
+_WATCH_S = 0.15
+"""How often to look for sessions that wait for one of ours."""
+REPEAT_S_MAX = 20
+"""How long a statement is repeated while other sessions keep needing its locks."""
 
 
 class UndefinedObjectError(OutageError):
     """The server lacks an object, such as the publication at the time of a change."""
+
+
+class LockTimeoutError(OutageError):
+    """Another session has held a lock for longer than ``lock_timeout``."""
+
+
+class _CancelledError(OutageError):
+    pass
+
+
+_ERRORS = {b"42704": UndefinedObjectError, b"55P03": LockTimeoutError, b"57014": _CancelledError}
 
 
 def identifier(*parts: str) -> str:
@@ -84,9 +104,11 @@ def _outages() -> Iterator[None]:
 
 
 class Connection:
-    """A session with fixed output formats, for one thread at a time, except for ``probe``.
+    """A session with fixed output formats. Other threads may probe, cancel or close it.
 
     Attributes:
+        pid: The ID of the session's server process.
+        gives_way: Whether ``execute`` cancels and repeats a statement that blocks another session.
         version: The server's major version.
         minor_version: The server's minor version.
         codec: Python's name for the encoding of the session's texts.
@@ -102,7 +124,9 @@ class Connection:
         with _outages():
             self._connection = psycopg.connect(autocommit=True, **options)
         self._libpq = self._connection.pgconn
-        self._lock = threading.Lock()  # excludes `probe` from `execute` and `close`
+        self._lock = threading.RLock()  # guards libpq's connection
+        self._settings, self.gives_way = settings, False
+        self._watch_at, self._has_cancelled = math.inf, False
         self.version, self.minor_version = divmod(self._libpq.server_version, 10_000)
         self.database = self._libpq.db.decode()
         self.silence_s_max, self._silence_s = 30.0, 0.0
@@ -112,18 +136,19 @@ class Connection:
         except BaseException:
             self.close()
             raise
+        self.gives_way = not replication  # each ordinary statement is a whole transaction
 
     def _configure(self, *, replication: bool) -> None:
         if replication:  # fails if a pooler has passed on an ordinary session instead
             self.execute("IDENTIFY_SYSTEM")
         scale, encoding, pid = self.execute(_SESSION)
-        self.money_scale, values = int(scale), dict(_SETTINGS)
+        self.money_scale, self.pid, values = int(scale), int(pid), dict(_SETTINGS)
         is_raw = replication or encoding == "SQL_ASCII"
         if is_raw and (codec := client_codec(encoding, self.execute)):
             values["client_encoding"], self.codec = encoding, codec
         if self.version >= 17:
             values["transaction_timeout"] = "0"
-        if self.version >= 14 and (replication or int(pid) == self._libpq.backend_pid):
+        if self.version >= 14 and (replication or self.pid == self._libpq.backend_pid):
             self.execute("SET idle_session_timeout = 0")  # a pooler reports another process ID
         scope = "SESSION" if replication else "LOCAL"
         statements = "".join(f"SET {scope} {name} = '{each}';" for name, each in values.items())
@@ -152,6 +177,27 @@ class Connection:
             finally:
                 self._lock.release()
 
+    def cancel(self) -> None:
+        """Ask the server to end the running statement, if there is one."""
+        with suppress(psycopg.Error):
+            self._connection.cancel_safe(timeout=1)
+
+    def observer(self) -> Connection:
+        """Open a session from which to watch this one."""
+        other = Connection(self._settings)
+        other.gives_way = False
+        return other
+
+    def _give_way(self) -> None:
+        """Few statements take this long, so no session is kept for them."""
+        with suppress(OutageError), closing(self.observer()) as observer:
+            while not self.is_ready(0):
+                if observer.execute(_BLOCKS.format(self.pid)):
+                    self._has_cancelled = True
+                    self.cancel()
+                self.is_ready(_WATCH_S)
+        self._watch_at = time.monotonic() + _WATCH_S
+
     def _await_input(self, wait_s: float) -> None:
         poll = select.poll()
         poll.register(self._libpq.socket, select.POLLIN)
@@ -177,8 +223,9 @@ class Connection:
         """Wait until the statement ends or its COPY begins, and return its first row."""
         row, error, state = [], "", None
         while True:
-            while not self.is_ready(0.1):
-                pass
+            while not self.is_ready(0.05):
+                if time.monotonic() > self._watch_at:
+                    self._give_way()
             result = self._libpq.get_result()
             if result is None or result.status in (ExecStatus.COPY_OUT, ExecStatus.COPY_BOTH):
                 break
@@ -188,15 +235,23 @@ class Connection:
                 values = (result.get_value(0, n) or b"" for n in range(result.nfields))
                 row = [each.decode(self.codec, "replace") for each in values]
         if error:
-            kind = UndefinedObjectError if state == b"42704" else OutageError
+            kind = _ERRORS.get(state or b"", OutageError)
             raise kind(f"PostgreSQL: {' '.join(error.split())}")
         return row
 
     def execute(self, statement: str) -> list[str]:
         """Run a statement, and return its first row."""
+        deadline = time.monotonic() + REPEAT_S_MAX
         with self._lock:
-            self.send(statement)
-            return self.result()
+            while True:
+                self._watch_at = time.monotonic() + _WATCH_S if self.gives_way else math.inf
+                self._has_cancelled = False
+                self.send(statement)
+                try:
+                    return self.result()
+                except _CancelledError:
+                    if not self._has_cancelled or time.monotonic() > deadline:
+                        raise
 
     def end_lsn(self) -> int:
         """The end of the WAL that a stream can read now."""
@@ -216,7 +271,9 @@ class Connection:
         """Return the next messages of a COPY, possibly none, and whether it has ended."""
         messages: list[bytes] = []
         get = self._libpq.get_copy_data
-        with _outages():
+        with self._lock, _outages():
+            if self._connection.closed:
+                raise OutageError("the connection to PostgreSQL is closed")
             if self._has_copy_ended:  # an error is raised only after the messages before it
                 self._has_copy_ended = False
                 self.result()
@@ -237,6 +294,13 @@ class Connection:
                 self._await_input(wait_s)
         return messages, False
 
+    def copied(self) -> Iterator[list[bytes]]:
+        """Yield the lines of the started COPY, and often none while it waits."""
+        has_ended = False
+        while not has_ended:
+            lines, has_ended = self.receive(0.05)
+            yield lines
+
     def reply(self, message: bytes) -> None:
         """Send a message in a replication stream, unless `receive` has yet to report its end."""
         if self._has_copy_ended:
@@ -244,3 +308,41 @@ class Connection:
         with _outages():
             self._libpq.put_copy_data(message)
             self._libpq.flush()
+
+
+class Watchdog:
+    """Closes a connection as soon as another session waits for its locks or its snapshot.
+
+    It has a thread, because the connection's user may be waiting for a broker. If the server has no
+    room for another session, the watchdog shares ``spare``.
+
+    Attributes:
+        has_fired: Becomes true before the locks are released, also if watching has failed.
+    """
+
+    def __init__(self, watched: Connection, spare: Connection) -> None:
+        self._watched, self._spare, self._observer = watched, spare, spare
+        with suppress(OutageError):
+            self._observer = watched.observer()
+        self.has_fired = watched.gives_way = False
+        self._stopped, self._lock = threading.Event(), threading.Lock()
+        threading.Thread(target=self._watch, name="postgres-watchdog", daemon=True).start()
+
+    def close(self) -> None:
+        """Stop watching, and close the connection. A server that waits to send ignores a cancel."""
+        with self._lock:
+            if not self._stopped.is_set():
+                self._stopped.set()
+                if not self._watched.is_idle:
+                    self._watched.cancel()
+                self._watched.close()
+
+    def _watch(self) -> None:
+        query = _BLOCKS.format(self._watched.pid)
+        with suppress(OutageError):
+            while not (self._stopped.wait(_WATCH_S) or self._observer.execute(query)):
+                pass
+        self.has_fired = True
+        self.close()
+        if self._observer is not self._spare:
+            self._observer.close()

@@ -58,6 +58,11 @@ class _Failure(NamedTuple):
     state: TableState
 
 
+def _locked(name: str) -> TableState:
+    problem, remedy = f"{name} waits for a lock", "end the transaction that alters it"
+    return TableState(name, "paused", "locked", problem, remedy, is_error=False)
+
+
 class Members:
     """Updates ``tables``, ``pending`` and ``cursor`` of a position.
 
@@ -105,6 +110,7 @@ class Members:
         oids = {each.oid for each in known.values()}
         added = publication.publish(ready, kept=oids)
         position.tables = known | {each.name: each.member() for each in added}
+        self.paused |= {x.name: _locked(x.name) for x in ready if x.name not in position.tables}
         position.pending = [each for each in position.pending if each in known]
         if position.suspended and position.suspended.table not in known:
             position.suspended = None
@@ -177,8 +183,7 @@ class Members:
             elif name in known:
                 problems += self._publication.lasting_findings(table)
             elif not table.entry and is_locked(self._connection, table.oid):
-                problem, remedy = f"{name} waits for a lock", "end the transaction that alters it"
-                self.paused[name] = TableState(name, "paused", "locked", problem, remedy, False)
+                self.paused[name] = _locked(name)
             else:
                 found = list(self._publication.table_findings(table))
                 if error := next((each for each in found if each.is_error), None):

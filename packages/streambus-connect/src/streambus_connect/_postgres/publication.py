@@ -14,7 +14,7 @@ from msgspec import Struct
 
 from streambus_connect._plugin import Context, Finding, TableState
 from streambus_connect._postgres.catalog import read_definition, read_layouts
-from streambus_connect._postgres.connection import Connection, identifier, quote
+from streambus_connect._postgres.connection import Connection, LockTimeoutError, identifier, quote
 from streambus_connect._postgres.exclusions import Exclusions
 from streambus_connect._postgres.position import Lineage, Position, gap_error
 from streambus_connect._postgres.records import outbox_columns
@@ -51,6 +51,8 @@ _ACCESS = """
 _DEFERRABLE = "SELECT 1 FROM pg_index WHERE indrelid = {} AND indisprimary AND NOT indimmediate"
 _GENERATED = "publish_generated_columns = stored"
 """From version 18, updates fail if the replica identity has unpublished generated columns."""
+_AUTOVACUUM_MS = 1300
+"""Autovacuum releases a lock once a session has waited for ``deadlock_timeout``, by default 1 s."""
 _CLAIM = "A StreamBus source has stored a position for this publication."
 
 
@@ -340,10 +342,16 @@ class Publication:
     def publish(self, added: list[Table], kept: set[int]) -> list[Table]:
         """Add tables, and remove those neither selected nor ``kept``. Return the added ones."""
         kept = kept | {each.oid for each in self.tables.values()}
-        changes = [f"DROP TABLE {each.sql}" for each in self._published if each.oid not in kept]
-        changes += [f"ADD TABLE {each.sql}" for each in added if not each.entry]
+        changes = [f"ADD TABLE {each.sql}" for each in added if not each.entry]
+        changes += [f"DROP TABLE {each.sql}" for each in self._published if each.oid not in kept]
         if self._is_ours and changes:
-            self._connection.execute(";".join(f"ALTER {self._sql} {each}" for each in changes))
+            wait_ms = _AUTOVACUUM_MS
+            for change in changes:
+                try:
+                    limit = f"SET LOCAL lock_timeout = {wait_ms}"
+                    self._connection.execute(f"{limit}; ALTER {self._sql} {change}")
+                except LockTimeoutError:  # the stream is waiting, so the next look tries again
+                    wait_ms = 10
             self.load()
         loaded = (self.tables.get(each.name) for each in added)
         return [each for each in loaded if each and each.entry]

@@ -2,10 +2,10 @@
 
 While tables await a snapshot, each round has three steps:
 
-1. Take a snapshot. The stream pauses, so that it cannot pass the snapshot's LSN. Open transactions
-   would prolong that pause, so the stream first continues until they have ended.
+1. Take a snapshot. That waits for open transactions, while the stream stays before its LSN.
 2. Stream up to that LSN.
-3. Copy rows while the stream pauses.
+3. Copy rows, in turns with the stream. The copy applies its table's later changes to the rows.
+   A table that changes before its copy has begun waits for the next round.
 
 A copied row is thus neither older than a change before it, nor newer than a change after it.
 
@@ -66,6 +66,8 @@ if TYPE_CHECKING:
 
 RECONCILE_S = 5.0
 """How often the catalog is read for tables that were added or have left the publication."""
+COPY_TURN_S, _STREAM_TURN_S = 0.15, 1.0
+"""How long a copy works before the stream's turn, and how long the stream may then catch up."""
 
 
 def _move(position: Position | Backlog, lsn: int) -> None:
@@ -106,6 +108,8 @@ class Reader:
         self._needs_restart = self._misses_new_tables = slot.misses_new_tables
         self._previous_lsn = position.lsn
         self._batch = Batch()
+        self._passed: Round | None = None  # the round whose snapshot the stream has passed
+        self._postponed: dict[str, float] = {}
         self._pause_lsn = math.inf
         self._reconcile_at = self._deadline = -math.inf
         self._steps = self._run()
@@ -200,7 +204,7 @@ class Reader:
     def _run(self) -> Generator[None]:
         position = self._position
         while True:
-            self._pause_lsn = math.inf
+            self._pause_lsn, self._passed = math.inf, None
             for each in list(position.backlogs):
                 if all(position.tables[x].oid != each.oid for x in self.members.copying()):
                     yield from self._replay(each)
@@ -223,7 +227,7 @@ class Reader:
             if self._pending():
                 yield from self._round(is_retry=is_retry)
                 # The copy may have found excluded values, or DDL.
-                if self._publication.exclusions.hide_anything or self.members.failures:
+                if self._publication.exclusions.hide_anything or self.members.copying():
                     self._formats.clear()
                     self._reconcile()
             else:
@@ -235,9 +239,16 @@ class Reader:
 
     def _round(self, *, is_retry: bool) -> Iterator[None]:
         settings, position, tables = self._settings, self._position, self._pending()
-        snapshot = Round(settings, self._context, position, self._publication, self._connection)
+        snapshot = Round(
+            settings, self._context, position, self._publication, self._connection, self._postponed
+        )
         with closing(snapshot):
-            yield from snapshot.take()
+            for lsn in snapshot.take():
+                if not self._misses_new_tables:  # such a stream must restart at the snapshot
+                    yield from self._stream_to(lsn, _STREAM_TURN_S)
+                yield
+            if position.last_commit[0] >= snapshot.lsn:  # an awaited transaction had just ended
+                return
             self._reconcile()  # the exclusions must be at least as new as the snapshot
             if not is_retry:
                 self._schedule_restart(snapshot.lsn)
@@ -245,13 +256,39 @@ class Reader:
                 if tables := [each for each in tables if snapshot.can_lock(each, self.members)]:
                     yield from self._look_ahead(snapshot, {each.oid for each in tables})
             else:
-                self._pause_lsn = snapshot.lsn
-                self._stream.confirm(0)  # requests a keepalive
-                while position.lsn < snapshot.lsn:
-                    self._advance()
-                    yield
+                yield from self._stream_to(snapshot.lsn, math.inf)
                 self._previous_lsn = max(self._previous_lsn, snapshot.lsn)
-            yield from snapshot.copy(tables, self._batch, self.members)
+                self._passed = snapshot
+            if self._batch.records:  # a snapshot's start must precede its table's records
+                self._batch.is_full = True
+                yield
+            yield from self._copy_in_turns(snapshot, tables)
+
+    def _copy_in_turns(self, snapshot: Round, tables: list[Table]) -> Iterator[None]:
+        """Only a copy's own work counts for its turn, so that a slow broker cannot starve it."""
+        worked_s, resumed = 0.0, time.monotonic()
+        for _ in snapshot.copy(tables, self._batch, self.members):
+            worked_s += time.monotonic() - resumed
+            yield
+            if worked_s >= COPY_TURN_S:
+                yield from self._stream_to(self._connection.end_lsn(), _STREAM_TURN_S)
+                snapshot.on_streamed(self._previous_lsn)
+                has_outbox = any(self._settings.is_outbox(x.name) for x in self._pending()[:1])
+                if self._needs_restart or (has_outbox and self._passed):
+                    snapshot.deadline = -math.inf
+                worked_s = 0
+            resumed = time.monotonic()
+
+    def _stream_to(self, lsn: int, limit_s: float) -> Iterator[None]:
+        """Stream up to an LSN, or to the first end of a transaction after a time limit."""
+        position, deadline = self._position, time.monotonic() + limit_s
+        self._pause_lsn = lsn
+        self._stream.confirm(0)  # requests a keepalive
+        while position.lsn < self._pause_lsn and (not self._passed or self._passed.has_room):
+            self._advance()
+            yield
+            if time.monotonic() > deadline:
+                self._pause_lsn = min(self._pause_lsn, position.lsn + bool(position.changes))
 
     def _look_ahead(self, snapshot: Round, oids: set[int]) -> Iterator[None]:
         """Find the outboxes' events that the stream will deliver before a snapshot's LSN."""
@@ -347,6 +384,8 @@ class Reader:
                     if omitted_until and form and commit[0] < omitted_until.get(message.oid, 0):
                         self.members.miss(form.name, "omitted")
                         form = None
+                    if self._passed and not isinstance(form, OutboxFormat):
+                        self._passed.on_change(form, message, stamp)
                     if (
                         form
                         and message.oid in self._unrepeatable
@@ -423,6 +462,8 @@ class Reader:
     def _on_truncate(self, message: Truncate) -> Iterator[None]:
         """Mark a snapshot of no rows. Its start must precede its table's records in the batch."""
         batch, members = self._batch, self.members
+        if self._passed:
+            self._passed.on_truncate(message.oids)
         if members.can_replace and (batch.records or batch.started):
             batch.is_full = True
             yield

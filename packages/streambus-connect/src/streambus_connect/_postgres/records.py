@@ -178,6 +178,10 @@ class TableFormat:
         members += fields(op="string") + _TIMES
         return _struct(members, f"{self._topic}.Envelope", version=2)
 
+    def texts(self, row: Row) -> dict[str, str | None]:
+        """The part of a row that records contain, by name. The row may be empty."""
+        return {x: text for x, text in zip(self._names, row, strict=False) if x in self._encodings}
+
     def _key(self, row: Row) -> bytes | None:
         if not self.key:
             return None

@@ -1,9 +1,14 @@
-"""Copies tables in key order, as of the consistent point of a temporary slot."""
+"""Copies tables in key order, as of the consistent point of a temporary slot.
+
+A round ends as soon as another session waits for it, and the next one continues at the last key.
+A table without a key cannot continue, so it is read into a file before any row is published.
+"""
 
 from __future__ import annotations
 
 import secrets
 import time
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -19,7 +24,8 @@ from streambus_connect._postgres.catalog import (
     read_layouts,
     read_types,
 )
-from streambus_connect._postgres.connection import Connection, identifier, quote
+from streambus_connect._postgres.connection import Connection, Watchdog, identifier, quote
+from streambus_connect._postgres.overlay import OutdatedError, Overlay
 from streambus_connect._postgres.pgoutput import Change, Relation, copied_row
 from streambus_connect._postgres.position import Cursor, Position
 from streambus_connect._postgres.records import (
@@ -30,6 +36,7 @@ from streambus_connect._postgres.records import (
     transaction_members,
 )
 from streambus_connect._postgres.slot import create_slot
+from streambus_connect._postgres.spool import spooled
 from streambus_connect.errors import OutageError
 
 if TYPE_CHECKING:
@@ -41,7 +48,10 @@ if TYPE_CHECKING:
     from streambus_connect._postgres.tables import Table
 
 ROUND_S = 300.0
-"""How long a snapshot may pause the stream and hold back vacuum, except for a keyless table."""
+"""How long a snapshot may hold back vacuum, except for a keyless table."""
+POSTPONED_S_MAX = 300.0
+"""How long other sessions may keep a copy from any progress before it counts as failed."""
+_WAITING = "SELECT pg_current_wal_flush_lsn() - '0/0', cardinality(pg_blocking_pids({}))"
 _STORAGE = """
     SELECT {1}::regclass = {0}::oid
         AND bool_and(relfilenode = coalesce(pg_relation_filenode(oid), 0)),
@@ -81,6 +91,7 @@ class Round:
     Attributes:
         lsn: The snapshot contains the transactions that committed before this LSN; 0 until known.
         streamed: The OID and ID of the outbox events that the stream has too, and the copy omits.
+        deadline: When the round ends, if its table's copy can continue later.
     """
 
     def __init__(
@@ -90,26 +101,44 @@ class Round:
         position: Position,
         publication: Publication,
         catalog: Connection,
+        postponed: dict[str, float],
     ) -> None:
+        self._postponed = postponed  # since when each table has needed newer snapshots in vain
+        self._watchdog: Watchdog | None = None
+        self._overlays: dict[int, Overlay] = {}  # by the OID of the table that is being copied
+        self._changed: set[int] = set()  # the tables with changes that no overlay has
         self._catalog = catalog  # unlike the snapshot, it shows the present
         self._settings, self._context, self._position = settings, context, position
         self._connection = Connection(settings, replication=True)
         self._exclusions, self._members = publication.exclusions, dict(position.tables)
         self._topic, self._can_replace = publication.topic, False
-        self.lsn = 0
+        self.lsn, self.deadline = 0, 0.0
         self.streamed: set[tuple[int, str | None]] = set()
 
     def close(self) -> None:
         """Release the snapshot."""
-        self._connection.close()
+        (self._watchdog or self._connection).close()
 
-    def take(self) -> Iterator[None]:
-        """Take the snapshot, and yield while that waits."""
+    @property
+    def has_given_way(self) -> bool:
+        """Whether the snapshot was released for another session."""
+        return bool(self._watchdog and self._watchdog.has_fired)
+
+    @property
+    def has_room(self) -> bool:
+        """Whether the stream may pass more changes to ``on_change``."""
+        return not any(each.is_full for each in self._overlays.values())
+
+    def take(self) -> Iterator[int]:
+        """Take the snapshot. While that waits, yield LSNs that will precede it."""
         slot = f"streambus_snapshot_{secrets.token_hex(8)} TEMPORARY LOGICAL pgoutput USE_SNAPSHOT"
         for lsn in create_slot(self._connection, self._context, slot):
             self.lsn = lsn
-            yield
+            if not lsn:
+                end_lsn, awaited = self._catalog.execute(_WAITING.format(self._connection.pid))
+                yield int(end_lsn) if int(awaited) else 0
         self._stamp = transaction_members(time.time_ns() // 1000, None, self.lsn)
+        self._stamp_lsn = self.lsn
         self._connection.silence_s_max = 600
         # A sort would read the rest of the table in each round. The last two timeouts release the
         # locks and the slot of a frozen client.
@@ -117,49 +146,95 @@ class Round:
             "SET enable_sort = off; SET lock_timeout = '1s'; SET tcp_user_timeout = '5min';"
             " SET idle_in_transaction_session_timeout = '10min'; SAVEPOINT unlocked"
         )
+        self._watchdog = Watchdog(self._connection, self._catalog)
+
+    def on_change(self, form: TableFormat | None, change: Change, stamp: bytes) -> None:
+        """Note a change after the snapshot. One that the stream omits has no format."""
+        overlay, cursor = self._overlays.get(change.oid), self._position.cursor
+        if overlay and cursor and form and (form.name, form.key) == (cursor.table, overlay.key):
+            overlay.add(form, change, stamp)
+        else:
+            self._changed.add(change.oid)
+
+    def on_truncate(self, oids: tuple[int, ...]) -> None:
+        """Note a TRUNCATE after the snapshot. A new copy cannot repeat the rows before it."""
+        self._changed.update(oids)
+        if self._position.cursor and self._overlays.keys() & oids:
+            self._position.cursor.rows = 0
+
+    def on_streamed(self, lsn: int) -> None:
+        """Make sinks order the next rows after the changes that were applied to them."""
+        if any(each.key and each.size_bytes for each in self._overlays.values()):
+            self._stamp = transaction_members(time.time_ns() // 1000, None, lsn)
+            self._stamp_lsn = lsn
 
     def can_lock(self, table: Table, members: Members) -> bool:
         """Whether a table's copy could begin now. Otherwise it counts as failed."""
         try:
             self._lock(table)
-        except OutageError as error:
-            members.on_copy_failed(table, str(error))
+        except (OutageError, OutdatedError) as error:
+            self._on_error(table, error, members)
             return False
         finally:
-            self._connection.execute("ROLLBACK TO unlocked")
+            self._unlock()
         return True
 
     def copy(self, tables: list[Table], batch: Batch, members: Members) -> Iterator[None]:
         """Add rows to the batch. Yields often, and whenever it is full, with an exact position."""
-        position, deadline = self._position, time.monotonic() + ROUND_S
+        position, self.deadline = self._position, time.monotonic() + ROUND_S
         self._can_replace = members.can_replace
-        if batch.records:  # a snapshot's start must precede its table's records in the batch
-            batch.is_full = True
-            yield
         for table in tables:
             if self._is_outdated(table):
                 continue
             try:
                 for can_resume in self._copy_one(table, batch):
                     if can_resume:
-                        members.failures.pop(table.name, None)
+                        self._on_progress(table, members)
                     yield
-                    if self._is_outdated(table) or (can_resume and time.monotonic() > deadline):
+                    if self._must_end(table) or (can_resume and time.monotonic() > self.deadline):
                         return
-            except OutageError as error:
-                if not self._connection.is_idle:  # the failure concerns more than this table
-                    raise
-                members.on_copy_failed(table, str(error))
+            except (OutageError, OutdatedError) as error:
+                self._on_error(table, error, members)
             else:
-                members.failures.pop(table.name, None)
+                self._on_progress(table, members)
                 position.pending.remove(table.name)
                 batch.ended.add(table.name)
                 position.cursor, position.suspended = position.suspended, None
-            self._connection.execute("ROLLBACK TO unlocked")
+            self._overlays.clear()
+            if not self._unlock() or time.monotonic() > self.deadline:
+                return
             if table.name in members.failures:
                 yield  # each locked table takes a second
-            if time.monotonic() > deadline:
-                return
+
+    def _must_end(self, table: Table) -> bool:
+        is_keyed = any(each.key for each in self._overlays.values())
+        if is_keyed and (self.has_given_way or not self.has_room):
+            raise OutdatedError("other sessions keep locking or changing it")
+        return self._is_outdated(table)
+
+    def _on_progress(self, table: Table, members: Members) -> None:
+        members.failures.pop(table.name, None)
+        self._postponed.pop(table.name, None)
+
+    def _on_error(self, table: Table, error: Exception, members: Members) -> None:
+        """A series of migrations is no failure, unless it goes on and on."""
+        if self.has_given_way or isinstance(error, OutdatedError):
+            since = self._postponed.setdefault(table.name, time.monotonic())
+            if time.monotonic() >= since + POSTPONED_S_MAX:
+                cause = "other sessions keep waiting for it" if self.has_given_way else str(error)
+                members.on_copy_failed(table, cause)
+        elif self._connection.is_idle:
+            members.on_copy_failed(table, str(error))
+        else:  # the failure concerns more than this table
+            raise error
+
+    def _unlock(self) -> bool:
+        """Release the table's lock, and return whether the snapshot can serve another table."""
+        with suppress(OutageError):
+            if self._connection.is_idle:
+                self._connection.execute("ROLLBACK TO unlocked")
+                return True
+        return False
 
     def _copy_one(self, table: Table, batch: Batch) -> Iterator[bool]:
         """Yield whether a later round could continue the copy."""
@@ -171,8 +246,9 @@ class Round:
             yield can_resume
 
     def _is_outdated(self, table: Table) -> bool:
-        """Whether a table was removed, or has changed its shape, since this round began."""
-        return self._position.tables.get(table.name) is not self._members[table.name]
+        """Whether a table was removed, altered, or changed unseen since this round began."""
+        is_same = self._position.tables.get(table.name) is self._members[table.name]
+        return not is_same or table.oid in self._changed
 
     def _lock(self, table: Table) -> int | None:
         """Return the estimated rows. A table rewritten after the snapshot would appear empty."""
@@ -180,14 +256,14 @@ class Round:
         names = quote(str(table.oid)), quote(identifier(table.schema, table.table))
         is_same, estimate = self._connection.execute(_STORAGE.format(*names))
         if is_same != "t":
-            raise OutageError(f"{table.name} was rewritten, so its copy needs a newer snapshot")
+            raise OutdatedError("it is rewritten after each snapshot")
         # The snapshot shows the former names of columns, but a query uses the present ones.
         then, now = (
             {(x.number, x.name) for x in read_layouts(each, [table.oid])[table.oid].fields}
             for each in (self._connection, self._catalog)
         )
         if not then <= now:
-            raise OutageError(f"{table.name} was altered, so its copy needs a newer snapshot")
+            raise OutdatedError("it is altered after each snapshot")
         return int(estimate) if estimate else None
 
     def _copy_table(self, table: Table, batch: Batch) -> Iterator[bool]:
@@ -294,15 +370,27 @@ class Round:
         excluded = self._exclusions.outside(table) if table.is_partitioned else []
         if has_partition(self._catalog, table.oid, excluded):
             self._abandon(table)
-        has_ended, first = False, cursor.rows
-        while not has_ended:
-            yield bool(key) and cursor.rows > first
-            lines, has_ended = connection.receive(0.05)
+        overlay = self._overlays[table.oid] = Overlay(list(types), key)
+        first = cursor.rows
+        yield False
+        for lines in connection.copied() if key else spooled(self._read_and_unlock()):
             for line in lines:
                 row = copied_row(line, connection.codec)
-                add(batch, Change(b"r", self.lsn, table.oid, None, row), self._stamp)
+                if now := overlay.current(row) if overlay.size_bytes else row:
+                    add(batch, Change(b"r", self._stamp_lsn, table.oid, None, now), self._stamp)
                 cursor.rows += 1
-                if batch.is_full or line is lines[-1]:
+                if batch.is_full or overlay.size_bytes or line is lines[-1]:
                     cursor.key = [(row[x] or "").encode(errors="surrogateescape") for x in indexes]
                 if batch.is_full:
                     yield bool(key)
+            yield bool(key) and cursor.rows > first
+        overlay.is_full = True  # the stream waits, so that the deferred changes end
+        for form, change, stamp in overlay.deferred:
+            form.add(batch, change, stamp)
+            cursor.rows += 1
+            if batch.is_full:
+                yield False
+
+    def _read_and_unlock(self) -> Iterator[list[bytes]]:
+        yield from self._connection.copied()
+        self._unlock()
