@@ -6,7 +6,7 @@ import pytest
 
 from streambus_broker.controller import acls as a
 from streambus_broker.embedded import EmbeddedBroker
-from streambus_client import Admin
+from streambus_client import Admin, Producer, TopicPartition
 from streambus_protocol import AclBinding, ClientQuota
 from tests.broker.conftest import config_for
 from tests.broker.secured import Certificates
@@ -77,3 +77,23 @@ def test_acls_become_grants_of_common_names_by_default(site):
     assert not new.alter_acls()
     assert "CN=app" not in move.run("users", code=7)
     assert "CN=app" in move.run("users", "--as-written", code=7)
+
+
+def test_rollback_checks_its_acls_before_it_closes_a_topic(site):
+    move, old, new = site
+    old.create_topic("t", partitions=1)
+    old.alter_acls(add=[acl(a.READ), acl(a.DESCRIBE_CONFIGS), acl(a.DESCRIBE, "*", a.GROUP)])
+    move.move()
+    move.run("cutover", "--quiet", "0")
+    move.run("rollback", "--dry-run")  # there is nothing to write yet
+    new.reset_group("g", {TopicPartition("t", 0): 0})
+    needed = {"Write on the topic": acl(a.WRITE), "Read on the group": acl(a.READ, "g", a.GROUP)}
+    with Producer(move.target) as producer:
+        producer.send("t", b"new")
+        for words, missing in needed.items():
+            for options in ((), ("--dry-run",)):
+                assert words in move.run("rollback", *options, code=4)
+            producer.send("t", b"still open")
+            old.alter_acls(add=[missing])
+    move.run("rollback")
+    assert old.offsets("t")[0].latest == 3

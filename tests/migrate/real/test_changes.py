@@ -115,7 +115,7 @@ def test_changed_topics_stop_while_the_others_are_copied(move: MigrationRunner, 
     assert end_of(move, again) == 1
 
 
-def test_a_group_is_followed_forwards_only_and_not_beyond_the_end(
+def test_a_group_is_followed_both_ways_but_not_beyond_the_end(
     move: MigrationRunner, topic: str
 ) -> None:
     create(move.source, topic, partitions=2)
@@ -128,7 +128,7 @@ def test_a_group_is_followed_forwards_only_and_not_beyond_the_end(
 
         commit(0)
         move.move()
-        for there, here in ((3, 3), (7, 7), (5, 7)):
+        for there, here in ((3, 3), (7, 7), (5, 5)):
             commit(there)
             move.run("groups")
             assert [each.offset for each in admin.describe_group(topic).partitions] == [here, 0]

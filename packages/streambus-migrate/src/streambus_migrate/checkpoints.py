@@ -3,6 +3,9 @@
 These offsets cannot be derived from the two logs: retention and compaction remove records on both
 sides, and a forgotten producer may write to Kafka. So the checkpoints are kept in a compacted topic
 of the target. A key names a partition by its topic's id; a value is a `Checkpoint` as JSON.
+
+The topic also holds the other facts that commands must remember, each kind under its own key
+prefix. A key of the form ``NAME#MEMBER`` belongs to a set. Readers ignore unknown keys.
 """
 
 from __future__ import annotations
@@ -11,15 +14,17 @@ import asyncio
 import json
 from contextlib import suppress
 from dataclasses import asdict, dataclass
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from streambus_client import TopicPartition
 from streambus_client.errors import TopicExistsError, TopicNotFoundError
-from streambus_migrate.comparison import records_of
+from streambus_migrate.comparison import Record, records_of
 from streambus_migrate.target import read_batches
 from streambus_protocol import decode_columns
 
 if TYPE_CHECKING:
+    from collections.abc import Mapping
+
     from streambus_client import AsyncAdmin, AsyncImporter, AsyncProducer
 
 TOPIC = "_migration"
@@ -62,54 +67,102 @@ class Checkpoint:
         return Checkpoint(self.cut, self.sent_position, source_end, self.producer_id)
 
 
+class Entry(NamedTuple):
+    """The newest value of a key, and its offset in the checkpoint topic."""
+
+    offset: int
+    value: Any
+
+
 class Checkpoints:
-    """Reads and writes the checkpoints that are stored in a topic on the target cluster."""
+    """Reads and writes the checkpoints that are stored in a topic on the target cluster.
+
+    Every coroutine raises ClientError if the target does not respond, or refuses the caller. A
+    failed write may have been applied.
+    """
 
     def __init__(self, admin: AsyncAdmin, importer: AsyncImporter, producer: AsyncProducer) -> None:
         self._admin = admin
         self._importer = importer
         self._producer = producer
-        self._values: dict[bytes | None, bytes | None] = {}
+        self._entries: dict[str, dict[str, Entry]] = {}
         self._read_to = 0
         self._reading = asyncio.Lock()
-        self._has_topic = False
+        self._topic_id: bytes | None = None
 
-    async def load(self, topic_id: bytes, partition: int) -> Checkpoint | None:
-        """Return the newest checkpoint of a partition; None if it was never cut over.
-
-        Raises:
-            ClientError: The target does not respond.
-        """
+    async def refresh(self) -> None:
+        """Read the topic's new records, for `get` and `members`."""
         async with self._reading:
-            try:
+            log = None
+            with suppress(TopicNotFoundError):
                 log = await self._importer.position(_LOG)
-            except TopicNotFoundError:
-                return None
+            if (topic_id := log.topic_id if log else None) != self._topic_id:
+                self._topic_id, self._entries, self._read_to = topic_id, {}, 0
+            if log is None:
+                return
             start = max(self._read_to, log.log_start_offset)
             async for batches, reached in read_batches(
                 self._importer, _LOG, start, log.next_offset
             ):
                 for _, batch in batches:
                     for record in records_of(decode_columns(batch)):
-                        self._values[record.key] = record.value
+                        self._apply(record)
                 self._read_to = reached
-        value = self._values.get(_key(topic_id, partition))
-        return None if value is None else Checkpoint(**json.loads(value))
 
-    async def save(self, topic_id: bytes, partition: int, checkpoint: Checkpoint) -> None:
-        """Write a checkpoint; it is on the target's disks when this returns.
+    def _apply(self, record: Record) -> None:
+        name, _, member = (record.key or b"").decode(errors="replace").partition("#")
+        members = self._entries.setdefault(name, {})
+        if record.value is None:
+            members.pop(member, None)
+        elif name:
+            members[member] = Entry(record.offset, json.loads(record.value))
 
-        Raises:
-            ClientError: The target does not respond. The checkpoint may have been written.
-        """
-        if not self._has_topic:
+    def members(self, name: str) -> dict[str, Entry]:
+        """Return the members of a set, as of the last `refresh`."""
+        return dict(self._entries.get(name, {}))
+
+    def get(self, key: str) -> Any:
+        """Return a key's value as of the last `refresh`; None if it has none."""
+        name, _, member = key.partition("#")
+        entry = self._entries.get(name, {}).get(member)
+        return entry.value if entry else None
+
+    async def put(self, values: Mapping[str, Any]) -> int:
+        """Write values durably; None deletes a key. Return the last offset, or -1 for no values."""
+        if values and self._topic_id is None:
+            await self._create_topic()
+        sent = []
+        for key, value in values.items():
+            encoded = None if value is None else json.dumps(value).encode()
+            sent.append(await self._producer.submit(TOPIC, encoded, key=key.encode(), partition=0))
+        return max([(await each).offset for each in sent], default=-1)
+
+    async def check_writable(self) -> None:
+        """Check the caller's grants for `put`. Nothing is written."""
+        await self._create_topic(validate_only=True)
+        await self._admin.check_permission("read", TOPIC)
+        await self._admin.check_permission("write", TOPIC)
+
+    async def _create_topic(self, *, validate_only: bool = False) -> None:
+        await self.refresh()
+        if self._topic_id is None:
             with suppress(TopicExistsError):
                 config = {"cleanup_policy": "compact"}
-                await self._admin.create_topic(TOPIC, partitions=1, config=config)
-            self._has_topic = True
-        value = json.dumps(asdict(checkpoint)).encode()
-        await self._producer.send(TOPIC, value, key=_key(topic_id, partition), partition=0)
+                await self._admin.create_topic(
+                    TOPIC, partitions=1, config=config, validate_only=validate_only
+                )
+
+    async def load(self, topic_id: bytes, partition: int) -> Checkpoint | None:
+        """Return the newest checkpoint of a partition; None if it was never cut over."""
+        await self.refresh()
+        value = self.get(partition_key(topic_id, partition))
+        return None if value is None else Checkpoint(**value)
+
+    async def save(self, topic_id: bytes, partition: int, checkpoint: Checkpoint) -> None:
+        """Write a checkpoint; it is on the target's disks when this returns."""
+        await self.put({partition_key(topic_id, partition): asdict(checkpoint)})
 
 
-def _key(topic_id: bytes, partition: int) -> bytes:
-    return f"{topic_id.hex()}/{partition}".encode()
+def partition_key(topic_id: bytes, partition: int) -> str:
+    """Return the key of a partition's checkpoint."""
+    return f"{topic_id.hex()}/{partition}"

@@ -11,9 +11,9 @@ from typing import TYPE_CHECKING
 from streambus_migrate.config.conversion import convert
 from streambus_migrate.config.properties import Entry, Section
 from streambus_migrate.config.topic_keys import TOPIC
-from streambus_migrate.errors import SourceError
+from streambus_migrate.errors import SourceError, SourceRefusalError
 from streambus_migrate.plan import Plan, PlannedTopic
-from streambus_migrate.source.groups import list_groups, report_share_groups
+from streambus_migrate.source.groups import committed_offsets, list_groups, report_share_groups
 from streambus_migrate.source.inventory import (
     LATEST,
     fetch_partition_sizes,
@@ -99,6 +99,28 @@ async def make_plan(
     await report_share_groups(source, warn)
     groups = tuple(sorted(await list_groups(source)))
     return Plan(brokers, config, source.cluster_id, target, tuple(topics), groups)
+
+
+async def describe_groups(source: KafkaCluster, plan: Plan) -> list[str]:
+    """Describe which topics and groups belong together, because the groups read those topics."""
+    included, lines = {topic.name for topic in plan.included_topics}, []
+    units: list[tuple[set[str], set[str]]] = []
+    for group in plan.groups:
+        try:
+            topics = {name for name, _ in await committed_offsets(source, group)}
+        except SourceRefusalError as error:
+            lines.append(f"the topics of group {group} are unknown: {error}")
+            continue
+        if not topics.isdisjoint(included):
+            groups = {group}
+            for unit in [unit for unit in units if unit[0] & topics]:
+                units.remove(unit)
+                topics, groups = topics | unit[0], groups | unit[1]
+            units.append((topics, groups))
+    for topics, groups in units:
+        names = (name if name in included else f"{name} (stays)" for name in sorted(topics))
+        lines.append(f"topics {', '.join(names)} belong with groups {', '.join(sorted(groups))}")
+    return lines
 
 
 async def _read_sizes(

@@ -151,7 +151,7 @@ def plan(
 
     async def work() -> int:
         from streambus_migrate.plan import encode_plan
-        from streambus_migrate.planning import make_plan
+        from streambus_migrate.planning import describe_groups, make_plan
         from streambus_migrate.source.access import read_security_config
         from streambus_migrate.source.cluster import KafkaCluster
 
@@ -160,6 +160,7 @@ def plan(
                 cluster, source, config, brokers, topics or [], watch_s, print_message
             )
             others = [
+                *await describe_groups(cluster, migration),
                 *await _summarize_security(cluster),
                 *await _summarize_settings(cluster, migration.groups),
                 _summarize_schemas(registry),

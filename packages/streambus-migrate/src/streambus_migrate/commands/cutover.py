@@ -6,7 +6,6 @@ import asyncio
 import ipaddress
 import signal
 import sys
-from itertools import chain
 from typing import Annotated
 
 import typer
@@ -19,7 +18,7 @@ from streambus_migrate.commands.terminal import (
     OutputFormat,
     print_message,
 )
-from streambus_migrate.errors import MigrateError, StoppedError
+from streambus_migrate.errors import MigrateError
 
 _REFRESH_INTERVAL_S = 2.0
 _CLEAR = "\x1b[H\x1b[2J"
@@ -34,22 +33,24 @@ def groups(
 ) -> None:
     """Copy the offsets of consumer groups.
 
-    Offsets are identical on both clusters. Groups with members on the target are skipped, and
-    offsets are never rewound, so the command is safe to repeat.
+    Offsets are identical on both clusters. Groups with members on the target are skipped. An
+    offset is rewound only if it is unchanged on the target, so the command is safe to repeat.
     """
 
     async def work() -> int:
         from streambus_migrate.clusters import open_clusters
         from streambus_migrate.plan import read_plan
+        from streambus_migrate.source.groups import read_commits
         from streambus_migrate.switching.groups import ACTIVE, MOVED, move_group
 
         plan = read_plan(plan_file)
         names = {topic.name for topic in plan.included_topics}
         async with open_clusters(plan) as clusters:
-            rows = [
-                await move_group(clusters, group, names, print_message)
-                for group in only or plan.groups
-            ]
+            rows = []
+            for group in only or plan.groups:
+                found = await read_commits(clusters.source, group)
+                commits = {tp: commit for tp, commit in found.items() if tp[0] in names}
+                rows.append(await move_group(clusters, group, commits, print_message))
         show(rows, output_format)
         return EXIT_PARTIAL if any(row["outcome"] not in {MOVED, ACTIVE} for row in rows) else 0
 
@@ -106,12 +107,15 @@ def cutover(
             help="How long the source must receive no writes.",
         ),
     ] = 5.0,
+    dry_run: Annotated[
+        bool, typer.Option("--dry-run", help="Only run the checks; change nothing.")
+    ] = False,
 ) -> None:
-    """Make the copied topics writable, one at a time.
+    """Make the copied topics writable, and move their groups.
 
-    Stop a topic's producers and consumers first. The command copies the remaining records, verifies
-    every record, moves the groups, and ends the import. If a check fails, the topic stays
-    read-only. With --group and without --topic, only groups move, after the same verification.
+    Stop the topics' producers and consumers first. The command copies and verifies the remaining
+    records, moves each group with all its topics, and ends the import. If a check fails, all
+    topics stay read-only. With --group and without --topic, only groups move.
     """
 
     async def work() -> int:
@@ -119,20 +123,18 @@ def cutover(
         from streambus_migrate.plan import read_plan
         from streambus_migrate.switching.cutover import Cutover
 
-        plan, stopped = read_plan(plan_file), 0
+        plan = read_plan(plan_file)
         topics = () if only_groups and not only else plan.select_topics(only or [])
         async with open_clusters(plan) as clusters:
-            change = Cutover(clusters, plan, print_message)
-            await change.record_baseline(topics, quiet_s)
-            for step in chain(
-                map(change.switch_group, only_groups or ()), map(change.switch_topic, topics)
-            ):
-                try:
-                    await step
-                except StoppedError as error:
-                    stopped += 1
-                    print_message(f"{error}; it is not cut over")
-        return EXIT_PARTIAL if stopped else 0
+            change = Cutover(clusters, plan, print_message, dry_run=dry_run)
+            problems = await change.run(topics, only_groups or (), quiet_s)
+        for problem in problems:
+            print_message(f"{problem}; it is not cut over")
+        if problems and len(topics) > 1:
+            print_message("no topic was switched; --topic selects those that may switch alone")
+        if dry_run and not problems:
+            print_message("all checks have passed; nothing was changed")
+        return EXIT_PARTIAL if problems else 0
 
     run(work())
 
@@ -224,7 +226,7 @@ def rollback(
     plan_file: PlanFile,
     only: Topics = None,
     dry_run: Annotated[
-        bool, typer.Option("--dry-run", help="Only show what would be copied back.")
+        bool, typer.Option("--dry-run", help="Only run the checks, and count the records.")
     ] = False,
     accept_loss: Annotated[
         bool, typer.Option("--accept-loss", help="Skip records that the target has deleted.")
@@ -242,26 +244,25 @@ def rollback(
         from streambus_migrate.plan import read_plan
         from streambus_migrate.switching.rollback import MOVED_BACK, Rollback
 
-        plan, rows, stopped = read_plan(plan_file), [], 0
+        plan, moved = read_plan(plan_file), []
         async with open_clusters(plan) as clusters:
-            back = Rollback(clusters, plan, dry_run=dry_run, accept_loss=accept_loss)
-            await back.read_groups()
-            for topic in plan.select_topics(only or []):
-                try:
-                    rows += await back.roll_back_topic(topic)
-                except StoppedError as error:
-                    stopped += 1
-                    print_message(str(error))
-            moved = await back.move_groups()
-        if not (rows or stopped):
+            back = Rollback(clusters, plan, print_message, accept_loss=accept_loss)
+            await back.check(plan.select_topics(only or []))
+            rows = await back.count_remaining() if dry_run else []
+            if back.problems:
+                print_message("nothing was changed; --topic selects topics to roll back alone")
+            elif not dry_run:
+                rows, moved = await back.copy_back(), await back.move_groups()
+        for problem in back.problems:
+            print_message(str(problem))
+        if not (rows or back.problems):
             print_message("no topic is cut over: Kafka has every record")
-        for group, topics in sorted(back.share_groups.items()):
-            if any(each.name in topics for each in plan.select_topics(only or [])):
-                stopped += 1
-                print_message(
-                    f"share group {group} is not moved back: check its start offsets in Kafka, then"
-                    " add it to `groups_staying`"
-                )
+        for group in sorted(back.share_groups):
+            print_message(
+                f"share group {group} is not moved back: check its start offsets in Kafka, then"
+                " add it to `groups_staying`"
+            )
+        stopped = back.problems or back.share_groups
         show_tables({"partitions": rows, "groups": moved}, output_format)
         return EXIT_PARTIAL if stopped or any(row["outcome"] != MOVED_BACK for row in moved) else 0
 

@@ -20,7 +20,7 @@ from streambus_migrate.errors import (
     SourceThrottledError,
     StoppedError,
 )
-from streambus_migrate.source.fetcher import STALE_METADATA_ERRORS, fetch
+from streambus_migrate.source.fetcher import STALE_METADATA_ERRORS, fetch, fetch_committed
 from streambus_migrate.source.inventory import EARLIEST, LATEST, list_offsets
 from streambus_migrate.target import MigrationState, fetch_migration_state
 from streambus_protocol import ProtocolError
@@ -147,6 +147,16 @@ class Copier:
             for task in tasks:
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)
+
+    async def check(self) -> None:
+        """Stop the topics whose next records cannot be read; raises as `run`. Writes nothing."""
+        await self._refresh_metadata()
+        await self._load_positions()
+        for copy in self.active:
+            if copy.position not in copy.initial_range:
+                await self._check_range(copy)
+            else:
+                await fetch_committed(self._source, copy.where, copy.position, copy.position + 1)
 
     def _start(self, node_id: int) -> asyncio.Task[None]:
         return asyncio.create_task(self._fetch_loop(node_id))
@@ -379,7 +389,7 @@ class Copier:
 
     async def _on_fetch_error(self, copy: PartitionCopy, data: PartitionData) -> None:
         """Handle an error in the source's fetch response."""
-        topic, number = where = copy.where
+        topic, number = copy.where
         if data.error_code != KafkaErrorCode.OFFSET_OUT_OF_RANGE:
             known = data.error_code in set(KafkaErrorCode)
             name = KafkaErrorCode(data.error_code).name if known else data.error_code
@@ -387,6 +397,11 @@ class Copier:
             advice = "; the Kafka user needs Read on the topic" if is_denied else ""
             self.stop(topic, f"the source refuses partition {number}: {name}{advice}")
             return
+        await self._check_range(copy)
+
+    async def _check_range(self, copy: PartitionCopy) -> None:
+        """Stop a topic if its read position lies outside the source's log."""
+        topic, number = where = copy.where
         first = (await list_offsets(self._source, [where], EARLIEST))[where]
         last = (await list_offsets(self._source, [where], LATEST))[where]
         if copy.position < first:

@@ -22,7 +22,7 @@ from streambus_protocol.kafka.messages.offset_fetch import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Container, Mapping
+    from collections.abc import Awaitable, Callable, Container, Iterable, Mapping
 
     from streambus_migrate.source.cluster import KafkaCluster
 
@@ -42,6 +42,10 @@ _GROUP_ACTIVE_ERRORS = {
     KafkaErrorCode.REBALANCE_IN_PROGRESS,
     KafkaErrorCode.STALE_MEMBER_EPOCH,
 }
+_ACTIVE_STATES = {
+    "Stable", "PreparingRebalance", "CompletingRebalance", "Assigning", "Reconciling", "NotReady",
+}  # fmt: skip
+_NO_SUCH_PARTITION = 2**31 - 1
 NO_TOPIC_ID = bytes(16)
 _BATCHED_FIND_VERSION, _BATCHED_FETCH_VERSION = 4, 8
 """The first versions of FindCoordinator and OffsetFetch that support batching."""
@@ -88,6 +92,11 @@ async def list_groups(
             if group.protocol_type in protocol_types:
                 found[group.group_id] = group.group_state
     return found
+
+
+async def list_active_groups(source: KafkaCluster) -> set[str]:
+    """Return the consumer groups that have members; raises as `list_groups`."""
+    return {name for name, state in (await list_groups(source)).items() if state in _ACTIVE_STATES}
 
 
 async def report_share_groups(source: KafkaCluster, warn: Callable[[str], None]) -> None:
@@ -189,6 +198,20 @@ async def commit_offsets(
     raise SourceRefusalError(
         "of the source", f"offsets of group {group}", code, needs="Read on the group and its topics"
     )
+
+
+async def check_may_commit(source: KafkaCluster, group: str, topics: Iterable[str]) -> None:
+    """Check the ACLs for `commit_offsets`; raises as it does. Nothing is committed.
+
+    Kafka authorizes a commit before it rejects an unknown partition. DescribeGroups cannot serve
+    here, because it reports no permissions for a group that does not exist yet.
+    """
+    for topic in topics:
+        try:
+            await commit_offsets(source, group, {(topic, _NO_SUCH_PARTITION): 0})
+        except SourceRefusalError as error:
+            if error.code != KafkaErrorCode.UNKNOWN_TOPIC_OR_PARTITION:
+                raise
 
 
 async def _find_coordinator(source: KafkaCluster, group: str) -> tuple[int, int]:

@@ -9,6 +9,7 @@ from streambus_migrate.errors import SourceLostError, SourceRefusalError
 from streambus_migrate.source.fetcher import STALE_METADATA_ERRORS
 from streambus_protocol.kafka import KafkaErrorCode
 from streambus_protocol.kafka.messages.init_producer_id import InitProducerIdRequest
+from streambus_protocol.kafka.messages.metadata import MetadataRequest, MetadataRequestTopic
 from streambus_protocol.kafka.messages.produce import (
     PartitionProduceData,
     ProduceRequest,
@@ -21,6 +22,7 @@ if TYPE_CHECKING:
 _ATTEMPTS, _BACKOFF_S = 20, 0.5
 _TIMEOUT_MS = 30_000
 _ACKS_ALL = -1
+_WRITE_BIT, _OPERATIONS_VERSION = 1 << 4, 8
 _RETRIABLE_ERRORS = STALE_METADATA_ERRORS | {
     KafkaErrorCode.NOT_ENOUGH_REPLICAS,
     KafkaErrorCode.NOT_ENOUGH_REPLICAS_AFTER_APPEND,
@@ -28,6 +30,25 @@ _RETRIABLE_ERRORS = STALE_METADATA_ERRORS | {
     KafkaErrorCode.COORDINATOR_LOAD_IN_PROGRESS,
     KafkaErrorCode.COORDINATOR_NOT_AVAILABLE,
 }
+
+
+async def check_may_write(source: KafkaCluster, topic: str) -> None:
+    """Check the ACLs for `produce`, if Kafka reports them (KIP-430: authorized operations).
+
+    Raises:
+        SourceError: No broker responds, or the caller may not write.
+    """
+    request = MetadataRequest(
+        (MetadataRequestTopic(name=topic),),
+        allow_auto_topic_creation=False,
+        include_topic_authorized_operations=True,
+    )
+    connection = await source.connect(source.leaders[topic, 0][0], "ask")
+    if connection.version_of(MetadataRequest) >= _OPERATIONS_VERSION:
+        operations = (await connection.request(request)).topics[0].topic_authorized_operations
+        if operations > 0 and not operations & _WRITE_BIT:
+            code = KafkaErrorCode.TOPIC_AUTHORIZATION_FAILED
+            raise SourceRefusalError(connection.address, topic, code, needs="Write on the topic")
 
 
 async def new_producer_id(source: KafkaCluster) -> int:

@@ -1,161 +1,254 @@
-"""Switch consumer groups or producers to the target, once `verify` passes.
+"""Switch consumer groups and producers to the target: check all, then switch all.
 
-Making the target topic writable is the last step. First, the source topic must have stopped
-receiving writes, the copy must have every record unchanged, and its groups must have moved.
-Otherwise the topic stays read-only.
+1. Run the cheap checks for every selected topic, and for every group that reads one.
+2. Copy and compare the remaining records of these topics, and of the groups' other topics.
+3. Move each group with its offsets on all its topics.
+4. Make the selected topics writable.
+
+A failed check leaves every topic read-only. Repeating an interrupted cutover finishes it.
 """
 
 from __future__ import annotations
 
 import asyncio
+import functools
+from dataclasses import asdict
 from typing import TYPE_CHECKING
 
 from streambus_migrate.checking.verifier import verify_topic
-from streambus_migrate.checkpoints import Checkpoint
+from streambus_migrate.checkpoints import Checkpoint, partition_key
 from streambus_migrate.copying.copier import Copier
 from streambus_migrate.errors import StoppedError
-from streambus_migrate.source.groups import committed_offsets, list_groups, report_share_groups
+from streambus_migrate.source.groups import (
+    list_active_groups,
+    list_groups,
+    read_commits,
+    report_share_groups,
+)
 from streambus_migrate.source.inventory import LATEST, high_watermarks, list_offsets
 from streambus_migrate.switching.groups import ACTIVE, MOVED, move_group
+from streambus_migrate.switching.problems import Problems
 from streambus_migrate.target import MigrationState, fetch_migration_state
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Sequence
+    from collections.abc import Awaitable, Callable, Sequence
 
+    from streambus_client import TopicPartition
     from streambus_migrate.clusters import Clusters
     from streambus_migrate.plan import Plan, PlannedTopic
 
-_ACTIVE_GROUP_STATES = {
-    "Stable", "PreparingRebalance", "CompletingRebalance", "Assigning", "Reconciling", "NotReady",
-}  # fmt: skip
+_WRITABLE = {"importing": None}
 
 
 class Cutover:
-    """A cutover from Kafka to StreamBus.
-
-    Call `record_baseline` first, then `switch_topic` for each topic or `switch_group` for each
-    group.
-
-    Every method raises SourceError or ClientError if a cluster does not respond, and may be
-    repeated afterwards.
+    """One cutover from Kafka to StreamBus.
 
     Args:
         clusters: Source and target.
         plan: The plan of the migration.
         tell: Called with a message for each step.
+        dry_run: Only run the checks; change nothing.
     """
 
-    def __init__(self, clusters: Clusters, plan: Plan, tell: Callable[[str], None]) -> None:
+    def __init__(
+        self, clusters: Clusters, plan: Plan, tell: Callable[[str], None], *, dry_run: bool = False
+    ) -> None:
         self._clusters = clusters
         self._plan = plan
-        self._notify = tell
+        self._notify = functools.cache(tell)  # checks run twice, but report each fact once
+        self._dry_run = dry_run
+        self._problems = Problems()
+        self._planned = {topic.name: topic for topic in plan.included_topics}
+        self._states: dict[str, MigrationState] = {}  # of the selected and the groups' topics
+        self._opening: list[PlannedTopic] = []
+        self._selected_groups: Sequence[str] = ()
         self._end_offsets: dict[tuple[str, int], int] = {}
-        self._committed: dict[str, dict[tuple[str, int], int]] = {}
+        self._commits: dict[str, dict[tuple[str, int], tuple[int, str | None]]] = {}
 
-    async def record_baseline(self, topics: Sequence[PlannedTopic], quiet_s: float) -> None:
-        """Record the source's end offsets and group offsets, then wait for ``quiet_s`` seconds.
+    async def run(
+        self, topics: Sequence[PlannedTopic], groups: Sequence[str], quiet_s: float
+    ) -> Problems:
+        """Switch topics with their groups, and further groups; return the failed checks.
 
-        The cutover later checks that these offsets have not changed.
-        """
-        source = self._clusters.source
-        partitions = [
-            tp for topic in topics for tp in topic.topic_partitions if tp in source.leaders
-        ]
-        self._end_offsets = await high_watermarks(source, partitions)
-        # ListGroups silently omits unauthorized groups, but a request that names one fails.
-        for group in sorted({*await list_groups(source), *self._plan.groups}):
-            if group not in self._plan.groups_staying:
-                self._committed[group] = await committed_offsets(source, group)
-        await report_share_groups(source, self._notify)
-        await asyncio.sleep(quiet_s)
-
-    async def switch_topic(self, topic: PlannedTopic) -> None:
-        """Make a copied topic writable.
+        Args:
+            topics: The topics to make writable.
+            groups: Groups to move even if their producers stay with Kafka.
+            quiet_s: How long the source's end offsets and group offsets must stay unchanged.
 
         Raises:
-            StoppedError: A cutover check failed; the topic stays read-only.
+            SourceError, ClientError: A cluster does not respond, or refuses the caller.
         """
-        clusters = self._clusters
-        if (
-            await fetch_migration_state(clusters.admin, self._plan, topic)
-            is MigrationState.SWITCHED
-        ):
-            self._notify(f"{topic.name}: is already cut over")
-            return
-        await self._check_source_idle(topic)
-        await self._copy_and_verify(topic)
-        for group, offsets in self._committed.items():
-            if not offsets.keys().isdisjoint(topic.topic_partitions):
-                await self._move_group(topic.name, group, {topic.name})
-        for tp in topic.topic_partitions:
-            log, end = await clusters.importer.position(tp), self._end_offsets[tp]
-            if log.next_offset != end:
-                raise StoppedError(topic.name, f"{tp} ends at {log.next_offset}, not at {end}")
-            await clusters.checkpoints.save(log.topic_id, tp[1], Checkpoint(end, end, end))
-        await self._check_source_idle(topic)
-        await clusters.admin.alter_topic(topic.name, config={"importing": None})
-        self._notify(f"{topic.name}: cut over; start its producers and consumers on the target")
-
-    async def switch_group(self, group: str) -> None:
-        """Move a consumer group to the target, while producers continue writing to Kafka.
-
-        Raises:
-            StoppedError: A cutover check failed; the group has to stay with Kafka.
-        """
-        names = {name for name, _ in self._committed.get(group, ())}
-        topics = [topic for topic in self._plan.included_topics if topic.name in names]
-        if not topics:
-            raise StoppedError(group, "the group has no offsets for the migrated topics")
+        self._selected_groups = groups
         for topic in topics:
-            if (
-                await fetch_migration_state(self._clusters.admin, self._plan, topic)
-                is not MigrationState.SWITCHED
-            ):
-                await self._copy_and_verify(topic)
-        await self._move_group(group, group, {topic.name for topic in topics})
-        self._notify(f"{group}: start its members on the target")
+            if await self._state(topic.name) is MigrationState.SWITCHED:
+                self._notify(f"{topic.name}: is already cut over")
+            else:
+                self._opening.append(topic)
+        await report_share_groups(self._clusters.source, self._notify)
+        watch = functools.partial(self._watch_source, quiet_s)
+        await self._run_steps(self._check, watch, self._copy, self._verify)
+        if not self._dry_run:
+            await self._run_steps(self._check_source_idle, self._move_groups, self._open_topics)
+        return self._problems
 
-    async def _check_source_idle(self, topic: PlannedTopic) -> None:
+    async def _run_steps(self, *steps: Callable[[], Awaitable[None]]) -> None:
+        for step in steps:
+            if not self._problems:
+                await step()
+
+    def _refuse(self, subject: str, reason: str) -> None:
+        self._problems.append(StoppedError(subject, reason))
+
+    async def _state(self, name: str) -> MigrationState:
+        if name not in self._states:
+            admin, topic = self._clusters.admin, self._planned[name]
+            self._states[name] = await fetch_migration_state(admin, self._plan, topic)
+        return self._states[name]
+
+    @property
+    def _copying(self) -> list[PlannedTopic]:
+        states = self._states.items()
+        return [self._planned[name] for name, state in states if state is MigrationState.COPYING]
+
+    @property
+    def _partitions(self) -> list[TopicPartition]:
+        return [tp for topic in self._opening for tp in topic.topic_partitions]
+
+    # --- checks --------------------------------------------------------------------------------
+
+    async def _check(self) -> None:
+        """Run the checks that need neither a wait nor any records."""
+        clusters = self._clusters
+        found = await clusters.source.topics()  # all, to name the groups' unplanned topics
+        await self._read_groups()
+        for name, state in self._states.items():
+            if state is not MigrationState.SWITCHED:
+                topic = self._planned[name]
+                if blocker := topic.describe_change(found.get(name)) or state.blocker:
+                    self._refuse(name, blocker)
+                elif len((await clusters.admin.describe_topic(name)).partitions) < topic.partitions:
+                    self._refuse(name, "its copy lacks partitions: `migrate topics` adds them")
+        if self._problems:
+            return
+        if self._opening:
+            await clusters.checkpoints.check_writable()
+        for topic in self._opening:
+            await clusters.admin.alter_topic(topic.name, config=_WRITABLE, validate_only=True)
+        await self._check_groups_idle()
+        await self._move_groups(dry_run=True)
+
+    async def _read_groups(self) -> None:
+        """Record the offsets of the groups that move, and the states of their topics."""
+        source, plan = self._clusters.source, self._plan
+        opening = {topic.name for topic in self._opening}
+        # ListGroups silently omits unauthorized groups, but a request that names one fails.
+        for group in sorted({*await list_groups(source), *plan.groups} - {*plan.groups_staying}):
+            commits = await read_commits(source, group)
+            names = {name for name, _ in commits}
+            if group not in self._selected_groups and opening.isdisjoint(names):
+                continue
+            self._commits[group] = {tp: at for tp, at in commits.items() if tp[0] in self._planned}
+            if group not in plan.groups:
+                advice = "add it to `groups` or to `groups_staying`"
+                self._refuse(self._subject(group), f"group {group} is not in the plan: {advice}")
+            for name in sorted(names - opening):
+                if name not in self._planned:
+                    self._notify(f"group {group} also reads {name}, which this plan does not move")
+                elif await self._state(name) is not MigrationState.SWITCHED:
+                    self._notify(f"group {group} needs `copy` running until {name} is cut over")
+        for group in self._selected_groups:
+            if not self._commits.get(group):
+                self._refuse(group, "the group has no offsets for the migrated topics")
+
+    def _subject(self, group: str) -> str:
+        """Name the selected topic, or else the group itself, for which a group moves."""
+        names = {name for name, _ in self._commits[group]}
+        return next((topic.name for topic in self._opening if topic.name in names), group)
+
+    async def _watch_source(self, quiet_s: float) -> None:
+        self._end_offsets = await high_watermarks(self._clusters.source, self._partitions)
+        await asyncio.sleep(quiet_s)
+        await self._check_source_idle()
+
+    async def _check_source_idle(self) -> None:
+        await self._check_groups_idle()
+        await self._check_topics_idle()
+
+    async def _check_groups_idle(self) -> None:
+        source, opening = self._clusters.source, {topic.name for topic in self._opening}
+        active = await list_active_groups(source)
+        for group, before in self._commits.items():
+            # Consumers with manual assignment are not members; only their commits reveal them.
+            changed = (await read_commits(source, group)).items() - before.items()
+            watched = self._planned if group in self._selected_groups else opening
+            if group in active or any(name in watched for (name, _), _ in changed):
+                self._refuse(
+                    self._subject(group),
+                    f"group {group} still reads from the source: stop its members first, and wait"
+                    " until their sessions expire",
+                )
+
+    async def _check_topics_idle(self) -> None:
         source = self._clusters.source
-        if change := topic.describe_change((await source.topics([topic.name])).get(topic.name)):
-            raise StoppedError(topic.name, change)
-        stable = await list_offsets(source, topic.topic_partitions, LATEST)
-        ends = await high_watermarks(source, topic.topic_partitions)
-        if not ends.items() <= self._end_offsets.items():
-            raise StoppedError(topic.name, "producers still write to the source: stop them first")
-        for tp, end in ends.items():
-            if stable[tp] < end:  # committed records may lie beyond it, and cannot be read yet
-                raise StoppedError(
-                    topic.name,
-                    f"partition {tp[1]} has an open transaction at offset {stable[tp]} in "
+        found = await source.topics(topic.name for topic in self._opening)
+        for topic in self._opening:
+            if change := topic.describe_change(found.get(topic.name)):
+                self._refuse(topic.name, change)
+                return
+        stable = await list_offsets(source, self._partitions, LATEST)
+        ends = await high_watermarks(source, self._partitions)
+        written = {name for (name, _), _ in ends.items() - self._end_offsets.items()}
+        for name in sorted(written):
+            self._refuse(name, "producers still write to the source: stop them first")
+        for (name, number), offset in stable.items():
+            if offset < ends[name, number] and name not in written:
+                self._refuse(  # committed records may lie beyond it, and cannot be read yet
+                    name,
+                    f"partition {number} has an open transaction at offset {offset} in "
                     "the source: retry when it has ended",
                 )
 
-    async def _copy_and_verify(self, topic: PlannedTopic) -> None:
-        copier = Copier(self._clusters, self._plan, [topic], warn=self._notify)
-        await copier.run(until_caught_up=True)
+    async def _copy(self) -> None:
+        copier = Copier(self._clusters, self._plan, self._copying, warn=self._notify)
+        await (copier.check() if self._dry_run else copier.run(until_caught_up=True))
         for name, reason in copier.stopped.items():
-            raise StoppedError(name, reason)
-        results = await verify_topic(self._clusters, self._plan, topic)
-        for result in results:
-            if not result.matches:
-                raise StoppedError(topic.name, f"partition {result.partition}: {result.result}")
-        self._notify(
-            f"{topic.name}: {sum(each.records for each in results):,} records are the same"
-        )
+            self._refuse(name, reason)
 
-    async def _move_group(self, subject: str, group: str, topics: Collection[str]) -> None:
-        source = self._clusters.source
-        if group not in self._plan.groups:
-            advice = "add it to `groups` or to `groups_staying`"
-            raise StoppedError(subject, f"group {group} is not in the plan: {advice}")
-        # Consumers with manual assignment are not group members; only their commits reveal them.
-        changed = (await committed_offsets(source, group)).items() - self._committed[group].items()
-        commits = any(name in topics for (name, _), _ in changed)
-        if commits or (await list_groups(source)).get(group) in _ACTIVE_GROUP_STATES:
-            problem = f"group {group} still reads from the source: stop its members first"
-            raise StoppedError(subject, problem)
-        outcome = (await move_group(self._clusters, group, topics, self._notify))["outcome"]
-        if outcome not in {MOVED, ACTIVE}:
-            raise StoppedError(subject, f"group {group} {outcome}")
-        self._notify(f"{subject}: group {group} {outcome}")
+    async def _verify(self) -> None:
+        for topic in self._copying:
+            results = await verify_topic(self._clusters, self._plan, topic)
+            if failed := next((each for each in results if not each.matches), None):
+                self._refuse(topic.name, f"partition {failed.partition}: {failed.result}")
+            else:
+                count = sum(each.records for each in results)
+                self._notify(f"{topic.name}: {count:,} records are the same")
+
+    # --- the switch ----------------------------------------------------------------------------
+
+    async def _move_groups(self, *, dry_run: bool = False) -> None:
+        for group, commits in self._commits.items():
+            row = await move_group(self._clusters, group, commits, self._notify, dry_run=dry_run)
+            subject, outcome = self._subject(group), row["outcome"]
+            if outcome not in {MOVED, ACTIVE}:
+                self._refuse(subject, f"group {group} {outcome}")
+            elif not dry_run:
+                self._notify(f"{subject}: group {group} {outcome}")
+                if group in self._selected_groups:
+                    self._notify(f"{group}: start its members on the target")
+
+    async def _open_topics(self) -> None:
+        clusters, checkpoints = self._clusters, {}
+        for tp in self._partitions:
+            log, end = await clusters.importer.position(tp), self._end_offsets[tp]
+            if log.next_offset != end:
+                self._refuse(tp.topic, f"{tp} ends at {log.next_offset}, not at {end}")
+                return
+            checkpoints[partition_key(log.topic_id, tp[1])] = asdict(Checkpoint(end, end, end))
+        await clusters.checkpoints.put(checkpoints)
+        await self._check_topics_idle()
+        if self._problems:
+            return
+        for topic in self._opening:
+            await clusters.admin.alter_topic(topic.name, config=_WRITABLE)
+        for topic in self._opening:
+            self._notify(f"{topic.name}: cut over; start its producers and consumers on the target")

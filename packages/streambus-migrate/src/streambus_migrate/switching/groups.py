@@ -1,57 +1,114 @@
-"""Copy consumer group offsets unchanged, since copied records keep their offsets."""
+"""Copy consumer group offsets unchanged, since copied records keep their offsets.
+
+The offset that was last copied is stored. It shows on which cluster a group has changed since, so a
+rewind is followed, and a group that already runs at its destination keeps its progress.
+"""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from streambus_client import TopicPartition
-from streambus_client.errors import GroupNotEmptyError, GroupNotFoundError
-from streambus_migrate.source.groups import read_commits
+from streambus_client.errors import GroupNotEmptyError, GroupNotFoundError, NotAllowedError
+from streambus_migrate.checkpoints import partition_key
 from streambus_migrate.source.inventory import high_watermarks
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Mapping
+    from collections.abc import Callable, Mapping, Sequence
 
     from streambus_migrate.clusters import Clusters
 
 MOVED, ACTIVE = "moved", "is active here, and further than in the source"
 BEHIND, WAITING = "has members here, and was further in the source: stop them", "waits for the copy"
+REWOUND = "has members here, and was rewound in the source: stop them"
 
 
-def offsets_to_set(
-    source_offsets: Mapping[tuple[str, int], int],
-    ours: Mapping[tuple[str, int], int],
-    end_offsets: Mapping[tuple[str, int], int],
-) -> tuple[dict[TopicPartition, int], list[TopicPartition]]:
-    """Decide which of a consumer group's offsets to commit on the target. Pure.
+def should_copy_offset(origin: int, destination: int | None, last_copied: int | None) -> bool:
+    """Decide whether a group's offset replaces the one in the cluster that it moves to. Pure.
 
     Args:
-        source_offsets: The group's offsets in the source, for the topics that move.
-        ours: The group's offsets in the target, which are never rewound.
-        end_offsets: The end offset of each partition on the target.
-
-    Returns:
-        The offsets to set, and the partitions whose copy does not reach the offset yet.
+        origin: The offset in the cluster that the group leaves.
+        destination: The offset in the other cluster, if any.
+        last_copied: The offset that was last copied in either direction, if known.
     """
-    updates, waiting = {}, []
-    for tp, offset in source_offsets.items():
-        if offset > end_offsets.get(tp, -1):
-            waiting.append(TopicPartition(*tp))
-        elif offset > ours.get(tp, -1):
-            updates[TopicPartition(*tp)] = offset
-    return updates, waiting
+    if destination is None:
+        return True
+    if origin in (destination, last_copied):
+        return False
+    return origin > destination or destination == last_copied
+
+
+class OffsetChanges(NamedTuple):
+    """The result of `compare_offsets`.
+
+    Attributes:
+        updates: The offsets to commit at the destination.
+        copied: The entries to store in the checkpoint topic after that commit.
+        ahead: A description of each offset that stays higher at the destination.
+    """
+
+    updates: dict[tuple[str, int], int]
+    copied: dict[str, int]
+    ahead: list[str]
+
+
+async def compare_offsets(
+    clusters: Clusters,
+    group: str,
+    origin: Mapping[tuple[str, int], int],
+    destination: Mapping[tuple[str, int], int],
+    *,
+    is_active: bool,
+) -> OffsetChanges:
+    """Apply `should_copy_offset` to a group; ``is_active`` if it has members at the destination.
+
+    Raises:
+        ClientError: The target does not respond.
+    """
+    ids = dict.fromkeys((name for name, _ in origin), b"")
+    with suppress(NotAllowedError):  # then no offset is rewound, and differences are reported
+        await clusters.checkpoints.refresh()
+        for name in ids:
+            ids[name] = (await clusters.importer.position(TopicPartition(name, 0))).topic_id
+    changes = OffsetChanges({}, {}, [])
+    for tp, offset in sorted(origin.items()):
+        key = f"offset/{partition_key(ids[tp[0]], tp[1])}#{group}"
+        last_copied = clusters.checkpoints.get(key)
+        if should_copy_offset(offset, destination.get(tp), last_copied):
+            changes.updates[tp] = changes.copied[key] = offset
+        elif destination[tp] == offset != last_copied:
+            changes.copied[key] = offset
+        elif destination[tp] > offset and not (is_active and offset == last_copied):
+            changes.ahead.append(f"{TopicPartition(*tp)} at {destination[tp]} instead of {offset}")
+    return changes if all(ids.values()) else changes._replace(copied={})
+
+
+def describe_ahead(group: str, place: str, ahead: Sequence[str]) -> str:
+    """Describe the offsets that stay higher at a group's destination."""
+    more = f" (and {len(ahead) - 1} more partitions)" if len(ahead) > 1 else ""
+    return (
+        f"group {group} is further {place}, and continues {ahead[0]}{more}: reset it there"
+        " unless it has processed the records in between"
+    )
 
 
 async def move_group(
     clusters: Clusters,
     group: str,
-    topics: Collection[str],
+    commits: Mapping[tuple[str, int], tuple[int, str | None]],
     warn: Callable[[str], None] = lambda _: None,
+    *,
+    dry_run: bool = False,
 ) -> dict[str, Any]:
-    """Set a group's offsets on the target to those of the source.
+    """Set a group's offsets on the target to those of the source, unless it has members there.
 
-    A group that has members on the target is left alone, and offsets are never rewound. Their
-    metadata is not copied; ``warn`` is called if they have any.
+    Args:
+        clusters: Source and target.
+        group: The group's name.
+        commits: The source's offsets of the migrated topics, with their metadata.
+        warn: Called if metadata is dropped, or the group stays further on the target.
+        dry_run: Only check the move, assuming that the copy will have caught up.
 
     Returns:
         A report row: the action taken, and how many partitions it concerned.
@@ -59,41 +116,45 @@ async def move_group(
     Raises:
         SourceError, ClientError: One of the clusters does not respond.
     """
-    committed = await read_commits(clusters.source, group)
-    source_offsets = {tp: offset for tp, (offset, _) in committed.items() if tp[0] in topics}
-    target_offsets: dict[tuple[str, int], int] = {}
+    on_source = {tp: offset for tp, (offset, _) in commits.items()}
+    on_target: dict[tuple[str, int], int] = {}
     has_members = False
-    try:
+    with suppress(GroupNotFoundError):
         found = await clusters.admin.describe_group(group)
-    except GroupNotFoundError:
-        pass
-    else:
         has_members = bool(found.members)
-        target_offsets = {
+        on_target = {
             (each.topic, each.partition): each.offset
             for each in found.partitions
             if each.offset is not None
         }
-    end_offsets = {
-        tp: (await clusters.importer.position(TopicPartition(*tp))).next_offset
-        for tp in source_offsets
+    ends = {
+        tp: (await clusters.importer.position(TopicPartition(*tp))).next_offset for tp in on_source
     }
-    updates, waiting = offsets_to_set(source_offsets, target_offsets, end_offsets)
-    if has_members:
-        outcome = BEHIND if updates or waiting else ACTIVE
-        return {"group": group, "outcome": outcome, "partitions": 0}
-    if updates:
+    waiting = [tp for tp, offset in on_source.items() if offset > ends[tp]]
+    ready = {tp: offset for tp, offset in on_source.items() if dry_run or offset <= ends[tp]}
+    changes = await compare_offsets(clusters, group, ready, on_target, is_active=has_members)
+    if has_members and (changes.updates or waiting):
+        is_rewound = any(offset < on_target.get(tp, 0) for tp, offset in changes.updates.items())
+        return {"group": group, "outcome": REWOUND if is_rewound else BEHIND, "partitions": 0}
+    if updates := {TopicPartition(*tp): min(at, ends[tp]) for tp, at in changes.updates.items()}:
         try:
-            await clusters.admin.reset_group(group, dict(updates))
+            await clusters.admin.reset_group(group, updates, validate_only=dry_run)
         except GroupNotEmptyError:  # a member has just joined
             return {"group": group, "outcome": BEHIND, "partitions": 0}
-    if count := sum(bool(committed[tp][1]) for tp in updates):
-        warn(f"group {group}: {count} offsets were copied without their metadata")
-    outcome = f"{WAITING} of {waiting[0]}" if waiting else MOVED
+    if not dry_run:
+        with suppress(NotAllowedError):  # see compare_offsets
+            await clusters.checkpoints.put(changes.copied)
+        if count := sum(bool(commits[tp][1]) for tp in updates):
+            warn(f"group {group}: {count} offsets were copied without their metadata")
+    if changes.ahead:
+        warn(describe_ahead(group, "on the target", changes.ahead))
+    outcome = ACTIVE if has_members else MOVED
+    if waiting and not dry_run:
+        outcome = f"{WAITING} of {TopicPartition(*waiting[0])}"
     for tp, end in (await high_watermarks(clusters.source, waiting)).items():
-        if source_offsets[tp] > end:  # beyond the source's log end, so the target never reaches it
+        if on_source[tp] > end:  # beyond the source's log end, so the target never reaches it
             outcome = (
-                f"has offset {source_offsets[tp]} in {TopicPartition(*tp)}, which ends at {end}:"
+                f"has offset {on_source[tp]} in {TopicPartition(*tp)}, which ends at {end}:"
                 " reset the group in Kafka"
             )
     return {"group": group, "outcome": outcome, "partitions": len(updates)}

@@ -175,7 +175,7 @@ class ReverseCopy:
         return self.checkpoint.source_end - before
 
     async def translate_offsets(self, offsets: Collection[int]) -> dict[int, int]:
-        """Translate target offsets to Kafka offsets; call after `copy_back`.
+        """Translate target offsets to Kafka offsets, up to the records copied back so far.
 
         If the target has deleted records since they were copied back, a result may be too
         small. It is never too large: a group may read a record again, but skips none.

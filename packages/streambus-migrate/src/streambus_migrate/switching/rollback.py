@@ -1,5 +1,7 @@
 """Roll back to Kafka: make a topic read-only, copy its new records back, and move its groups.
 
+Every selected topic and its groups are checked before the first topic is closed.
+
 Only a topic imported from this Kafka topic is rolled back, and only from its cutover offset.
 Imported records therefore never return to their source.
 """
@@ -7,20 +9,31 @@ Imported records therefore never return to their source.
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 from streambus_client import TopicPartition
-from streambus_client.errors import BrokerError
+from streambus_client.errors import BrokerError, NotAllowedError
 from streambus_migrate.checking.groups import target_offsets
 from streambus_migrate.checking.verifier import verify_tail
 from streambus_migrate.errors import StoppedError
-from streambus_migrate.source.groups import commit_offsets, committed_offsets
+from streambus_migrate.source.groups import (
+    check_may_commit,
+    commit_offsets,
+    committed_offsets,
+    list_active_groups,
+)
 from streambus_migrate.source.inventory import high_watermarks
+from streambus_migrate.source.producer import check_may_write
+from streambus_migrate.switching.groups import OffsetChanges, compare_offsets, describe_ahead
+from streambus_migrate.switching.problems import Problems
 from streambus_migrate.switching.reverse_copy import ReverseCopy
 from streambus_migrate.target import MigrationState, fetch_migration_state, rollback_marker
 from streambus_protocol import SHARE_KIND, ErrorCode
 
 if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+
     from streambus_migrate.clusters import Clusters
     from streambus_migrate.plan import Plan, PlannedTopic
 
@@ -47,7 +60,7 @@ async def open_reverse_copies(clusters: Clusters, topic: PlannedTopic) -> list[R
 
 
 class Rollback:
-    """One rollback: call `read_groups`, then `roll_back_topic` for each topic, then `move_groups`.
+    """One rollback: call `check`, and if it finds no problems, `copy_back` and `move_groups`.
 
     Every method raises SourceError or ClientError if a cluster does not respond. A new rollback
     continues where a failed or killed one ended.
@@ -55,70 +68,101 @@ class Rollback:
     Args:
         clusters: Source and target.
         plan: The plan of the migration.
-        dry_run: Only count the records; change nothing.
+        tell: Called with each warning.
         accept_loss: Continue even if the target has deleted records that Kafka lacks.
 
     Attributes:
-        share_groups: The topics of each of the target's share groups, which are not moved back.
+        problems: The failed checks, and the topics that could not be copied back.
+        share_groups: The target's share groups on these topics, which are not moved back.
     """
 
-    def __init__(self, clusters: Clusters, plan: Plan, *, dry_run: bool, accept_loss: bool) -> None:
-        self.share_groups: dict[str, set[str]] = {}
+    def __init__(
+        self, clusters: Clusters, plan: Plan, tell: Callable[[str], None], *, accept_loss: bool
+    ) -> None:
+        self.problems = Problems()
+        self.share_groups: list[str] = []
         self._clusters = clusters
         self._plan = plan
-        self._dry_run = dry_run
+        self._notify = tell
         self._accept_loss = accept_loss
-        self._committed: dict[tuple[str, int], dict[str, int]] = {}
-        self._offsets_to_commit: dict[str, dict[tuple[str, int], int]] = {}
+        self._planned = {topic.name: topic for topic in plan.included_topics}
+        self._committed: dict[str, dict[tuple[str, int], int]] = {}
+        self._copies: dict[str, list[ReverseCopy]] = {}
 
-    async def read_groups(self) -> None:
-        """Record the offsets of the target's groups, including groups created after the cutover."""
+    async def check(self, topics: Sequence[PlannedTopic]) -> None:
+        """Run every check for these topics and their groups. Nothing is changed."""
+        clusters = self._clusters
+        await self._read_groups({topic.name for topic in topics})
+        for topic in topics:
+            with self.problems.collect():
+                await self._check_topic(topic)
+        if self._copies:
+            await clusters.checkpoints.check_writable()
+        active = await list_active_groups(clusters.source)
+        for group, changes in (await self._group_changes(predict=True)).items():
+            await check_may_commit(clusters.source, group, {name for name, _ in changes.updates})
+            if changes.updates and group in active:
+                self.problems.append(StoppedError(f"group {group}", ACTIVE_IN_SOURCE))
+
+    async def _read_groups(self, topics: set[str]) -> None:
+        """Record all offsets of the groups that read these topics, including new groups."""
         admin = self._clusters.admin
         await admin.describe_cluster()  # fails for a user who may not see all groups
         for group in await admin.list_groups():
             if group.name not in self._plan.groups_staying:
-                for tp, offset in (await target_offsets(admin, group.name)).items():
-                    if group.kind == SHARE_KIND:  # a commit would create a consumer group
-                        self.share_groups.setdefault(group.name, set()).add(tp[0])
-                    else:
-                        self._committed.setdefault(tp, {})[group.name] = offset
+                offsets = await target_offsets(admin, group.name)
+                if topics.isdisjoint(name for name, _ in offsets):
+                    continue
+                if group.kind == SHARE_KIND:  # a commit would create a consumer group
+                    self.share_groups.append(group.name)
+                else:
+                    self._committed[group.name] = offsets
 
-    async def roll_back_topic(self, topic: PlannedTopic) -> list[dict[str, Any]]:
-        """Copy a topic's new records back to Kafka.
-
-        The result has a report row for each partition that may have new records.
-
-        Raises:
-            StoppedError: Records cannot be copied back. The topic stays writable if this was
-                detected in advance.
-        """
-        state = await fetch_migration_state(self._clusters.admin, self._plan, topic)
+    async def _check_topic(self, topic: PlannedTopic) -> None:
+        admin = self._clusters.admin
+        state = await fetch_migration_state(admin, self._plan, topic)
         if state is MigrationState.FOREIGN:
             raise StoppedError(topic.name, state.blocker)
-        if state is MigrationState.COPYING and not self._dry_run:  # only consumers may have moved
-            for tp in topic.topic_partitions:
-                for group, offset in self._committed.get(tp, {}).items():
-                    self._offsets_to_commit.setdefault(group, {})[tp] = offset
         if state in {MigrationState.COPYING, MigrationState.MISSING}:
-            return []
+            return  # only consumers may have moved
         copies = await open_reverse_copies(self._clusters, topic)
-        admin, origin = self._clusters.admin, self._plan.provenance(topic)
+        await self._close(topic, validate_only=True)
+        if any(copy.checkpoint.position < copy.log.next_offset for copy in copies):
+            await admin.check_permission("read", topic.name)
+            await check_may_write(self._clusters.source, topic.name)
         if not self._accept_loss:
             policy = (await admin.describe_topic(topic.name)).config["cleanup_policy"]
             for copy in copies:
                 copy.check_complete()
                 if state is MigrationState.SWITCHED and "compact" in policy:
                     await copy.check_deletions()
-        if self._dry_run:
-            return [
-                _report_row(copy) | {"to bring back": await copy.count_remaining()}
-                for copy in copies
-            ]
-        config = {"importing": True, "imported_from": rollback_marker(origin)}
-        await admin.alter_topic(topic.name, config=config)
-        rows = [await self._roll_back_partition(copy) for copy in copies]
-        if await self._logs_match(topic, copies):  # copying from Kafka may resume
-            await admin.alter_topic(topic.name, config={"imported_from": origin})
+        self._copies[topic.name] = copies
+
+    async def _close(self, topic: PlannedTopic, *, validate_only: bool = False) -> None:
+        config = {"importing": True, "imported_from": rollback_marker(self._plan.provenance(topic))}
+        admin = self._clusters.admin
+        await admin.alter_topic(topic.name, config=config, validate_only=validate_only)
+
+    async def count_remaining(self) -> list[dict[str, Any]]:
+        """Return a report row for each checked partition, with the records that Kafka lacks."""
+        return [
+            _report_row(copy) | {"to bring back": await copy.count_remaining()}
+            for copies in self._copies.values()
+            for copy in copies
+        ]
+
+    async def copy_back(self) -> list[dict[str, Any]]:
+        """Close the checked topics, and copy their new records; return a row per partition."""
+        topics, rows = [self._planned[name] for name in self._copies], []
+        for topic in topics:
+            await self._close(topic)
+        for topic in topics:
+            with self.problems.collect():
+                copies = self._copies[topic.name]
+                rows += [await self._roll_back_partition(copy) for copy in copies]
+                if await self._logs_match(topic, copies):  # copying from Kafka may resume
+                    config = {"imported_from": self._plan.provenance(topic)}
+                    await self._clusters.admin.alter_topic(topic.name, config=config)
         return rows
 
     async def _logs_match(self, topic: PlannedTopic, copies: list[ReverseCopy]) -> bool:
@@ -140,10 +184,6 @@ class Rollback:
                 f"partition {copy.tp.partition} has an open transaction at offset "
                 f"{copy.checkpoint.position} on the target: retry when it has ended",
             )
-        groups = self._committed.get(copy.tp, {})
-        translated = await copy.translate_offsets(groups.values())
-        for group, offset in groups.items():
-            self._offsets_to_commit.setdefault(group, {})[copy.tp] = translated[offset]
         return _report_row(copy) | {
             "brought back": copied,
             "source end": copy.checkpoint.source_end,
@@ -169,15 +209,59 @@ class Rollback:
         raise StoppedError(tp.topic, f"partition {tp.partition} still accepts writes")
 
     async def move_groups(self) -> list[dict[str, Any]]:
-        """Commit the groups' offsets in Kafka, without rewinding; skip active groups."""
-        source, rows = self._clusters.source, []
-        for group, offsets in sorted(self._offsets_to_commit.items()):
-            source_offsets = await committed_offsets(source, group)
-            ahead = {tp: at for tp, at in offsets.items() if at > source_offsets.get(tp, -1)}
-            done = not ahead or await commit_offsets(source, group, ahead)
+        """Commit each group's offsets on all its topics in Kafka; skip active groups."""
+        rows = []
+        for group, (updates, copied, ahead) in (await self._group_changes()).items():
+            done = not updates or await commit_offsets(self._clusters.source, group, updates)
+            if done:
+                with suppress(NotAllowedError):  # see compare_offsets
+                    await self._clusters.checkpoints.put(copied)
+            if ahead:
+                self._notify(describe_ahead(group, "in Kafka", ahead))
             outcome = MOVED_BACK if done else ACTIVE_IN_SOURCE
-            rows.append({"group": group, "outcome": outcome, "partitions": len(ahead) * done})
+            rows.append({"group": group, "outcome": outcome, "partitions": len(updates) * done})
         return rows
+
+    async def _group_changes(self, *, predict: bool = False) -> dict[str, OffsetChanges]:
+        """Compare the groups with Kafka; with ``predict``, as if the records were copied back."""
+        clusters, wanted, changes = self._clusters, dict[tuple[str, int], set[int]](), {}
+        for offsets in self._committed.values():
+            for tp, offset in offsets.items():
+                if tp[0] in self._planned and tp in clusters.source.leaders:
+                    wanted.setdefault(tp, set()).add(offset)
+        translated = {
+            tp: await self._translate(TopicPartition(*tp), each, predict=predict)
+            for tp, each in wanted.items()
+        }
+        active = await list_active_groups(clusters.source)
+        for group, offsets in sorted(self._committed.items()):
+            ours = {tp: translated[tp][at] for tp, at in offsets.items() if translated.get(tp)}
+            theirs = await committed_offsets(clusters.source, group)
+            changes[group] = await compare_offsets(
+                clusters, group, ours, theirs, is_active=group in active
+            )
+        return changes
+
+    async def _translate(
+        self, tp: TopicPartition, offsets: set[int], *, predict: bool
+    ) -> dict[int, int]:
+        """Map a partition's offsets to Kafka's; empty if their relation is unknown."""
+        clusters = self._clusters
+        if tp.topic in self._copies:
+            copy = self._copies[tp.topic][tp.partition]
+            return {
+                offset: found + (max(0, offset - copy.checkpoint.position) if predict else 0)
+                for offset, found in (await copy.translate_offsets(offsets)).items()
+            }
+        state = await fetch_migration_state(clusters.admin, self._plan, self._planned[tp.topic])
+        if state is MigrationState.COPYING:
+            return {offset: offset for offset in offsets}
+        log = await clusters.importer.position(tp)
+        if checkpoint := await clusters.checkpoints.load(log.topic_id, tp.partition):
+            return await ReverseCopy(clusters, tp, log, checkpoint).translate_offsets(offsets)
+        if not predict:
+            self._notify(f"offsets of {tp} are not moved back: it has no checkpoint")
+        return {}
 
 
 def _report_row(copy: ReverseCopy) -> dict[str, Any]:

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
+from streambus_client import TopicPartition
+from streambus_client.errors import NotAllowedError
 from streambus_migrate.checking.groups import target_offsets
 from streambus_migrate.source.groups import committed_offsets, list_groups
 from streambus_migrate.source.inventory import LATEST, list_offsets
@@ -48,13 +51,31 @@ async def topic_rows(clusters: Clusters, plan: Plan) -> list[dict[str, Any]]:
             if min(lags) < 0:
                 remark = _NEGATIVE_LAG.get(state, "")
             source_end, behind = sum(on_source), sum(max(0, lag) for lag in lags)
+        label = state.value
+        if state is MigrationState.ROLLED_BACK:
+            with suppress(NotAllowedError):  # `status` also serves users who may only monitor
+                if left := await _count_not_copied_back(clusters, topic.name, len(on_target)):
+                    label, behind, remark = "rolling back", left, "`migrate rollback` finishes it"
         rows.append(
             {
-                "topic": topic.name, "state": state.value, "source end": source_end,
+                "topic": topic.name, "state": label, "source end": source_end,
                 "copy end": sum(on_target), "behind": behind, "remarks": remark,
             }
         )  # fmt: skip
     return rows
+
+
+async def _count_not_copied_back(clusters: Clusters, topic: str, partition_count: int) -> int:
+    left = 0
+    for number in range(partition_count):
+        log = await clusters.importer.position(tp := TopicPartition(topic, number))
+        if checkpoint := await clusters.checkpoints.load(log.topic_id, number):
+            left += log.next_offset - checkpoint.position
+        elif tp in clusters.source.leaders:
+            left += max(
+                0, log.next_offset - (await list_offsets(clusters.source, [tp], LATEST))[tp]
+            )
+    return left
 
 
 async def group_rows(clusters: Clusters, plan: Plan) -> list[dict[str, Any]]:

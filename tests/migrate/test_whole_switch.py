@@ -1,0 +1,102 @@
+"""A cutover or rollback checks everything first, and leaves nothing behind."""
+
+import json
+
+import pytest
+
+from streambus_client import Admin, Consumer, Producer, TopicPartition
+from streambus_migrate.switching.groups import should_copy_offset
+from tests.support.waiting import wait_until
+
+pytest.importorskip("crc32c", reason="the extra 'kafka' is not installed")
+
+CUTOVER = ("cutover", "--quiet", "0")
+A, B = TopicPartition("a", 0), TopicPartition("b", 0)
+
+
+def write(broker, topic, *values, **options):
+    with Producer(broker.address) as producer:
+        for value in values:
+            producer.send(topic, value, **options)
+
+
+def offsets(admin, group="g"):
+    return [each.offset for each in admin.describe_group(group).partitions]
+
+
+def states(move):
+    return [row["state"] for row in json.loads(move.run("status", "-o", "json"))["topics"]]
+
+
+@pytest.fixture
+def old(source, move):
+    """Two copied topics of three records, and a group that has read one record of each."""
+    with Admin(source.address) as admin:
+        for name in "ab":
+            admin.create_topic(name, partitions=1)
+            write(source, name, b"0", b"1", b"2")
+        admin.reset_group("g", {A: 1, B: 1})
+        move.move()
+        yield admin
+
+
+@pytest.fixture
+def new(target):
+    with Admin(target.address) as admin:
+        yield admin
+
+
+def test_group_moves_with_all_its_topics_in_both_directions(source, target, move, old, new):
+    assert "topics a, b belong with groups g" in move.make_plan()
+    write(source, "b", b"not copied yet")
+    old.reset_group("g", {B: 4})
+    move.run(*CUTOVER, "--dry-run")
+    assert (list(new.list_groups()), new.offsets("b")[0].latest) == ([], 3)
+    move.run(*CUTOVER, "--topic", "a")
+    assert (offsets(new), states(move)) == ([1, 4], ["cut over", "copying"])
+    new.reset_group("g", {A: 0})  # a replay, which both later switches must keep
+    move.run(*CUTOVER)
+    write(target, "b", b"only here")
+    new.reset_group("late", {A: 2, B: 5})
+    move.run("rollback", "--dry-run")
+    assert [each.name for each in old.list_groups()] == ["g"]
+    move.run("rollback", "--topic", "a")
+    assert (offsets(old), offsets(old, "late")) == ([0, 4], [2, 4])
+    move.run("rollback")
+    assert offsets(old, "late") == [2, 5]
+
+
+def test_one_active_group_keeps_every_topic_from_switching(source, move, old, new):
+    def refuse(command, state):
+        with Consumer(source.address, "b", group="g") as consumer:
+            wait_until(lambda: consumer.poll(timeout=0.1) or old.describe_group("g").members)
+            for options in ((), ("--dry-run",)):
+                assert "group g" in move.run(*command, *options, code=7)
+        assert states(move) == [state] * 2
+        move.run(*command)
+
+    old.reset_group("g", {A: None, B: 3})
+    refuse(CUTOVER, "copying")
+    new.reset_group("g", {B: 0})
+    refuse(["rollback"], "cut over")
+
+
+def test_rewind_is_followed_and_a_trial_read_is_named(move, old, new):
+    move.run("groups")
+    old.reset_group("g", {A: 0})
+    new.reset_group("g", {B: 3})
+    assert "continues b[0] at 3 instead of 1" in move.run(*CUTOVER)
+    assert offsets(new) == [0, 3]
+
+
+@pytest.mark.parametrize(
+    ("origin", "destination", "last_copied", "expected"),
+    [
+        pytest.param(3, None, 3, True, id="expired at the destination"),
+        pytest.param(9, 5, 3, True, id="further at the origin"),
+        pytest.param(5, 9, 3, False, id="further at the destination"),
+        pytest.param(3, 9, None, False, id="moved by an earlier release"),
+    ],
+)
+def test_offset_of_a_group_that_changed_on_both_sides(origin, destination, last_copied, expected):
+    assert should_copy_offset(origin, destination, last_copied) is expected
