@@ -28,7 +28,7 @@ from streambus_migrate.copying.copier import Copier
 from streambus_migrate.planning import make_plan
 from streambus_migrate.source.access import SecurityConfig
 from streambus_migrate.source.cluster import KafkaCluster
-from streambus_migrate.target import create_target_topic
+from streambus_migrate.topics import create_target_topic
 from tests.support.kafka import SERVER_JVM, KafkaMissingError, running_kafka
 
 if TYPE_CHECKING:
@@ -103,7 +103,7 @@ class MigrationBenchmark:
     async def _copy(self) -> float:
         plan, [topic] = self._plan, self._plan.included_topics
         async with open_clusters(plan) as clusters:
-            await create_target_topic(clusters.admin, plan, topic)
+            await create_target_topic(clusters.admin, clusters.checkpoints, plan, topic)
             copier = Copier(clusters, plan, [topic])
             began_s = time.perf_counter()
             copying = asyncio.create_task(copier.run(until_caught_up=True))

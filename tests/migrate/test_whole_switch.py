@@ -1,6 +1,7 @@
 """A cutover or rollback checks everything first, and leaves nothing behind."""
 
 import json
+import re
 
 import pytest
 
@@ -100,3 +101,37 @@ def test_rewind_is_followed_and_a_trial_read_is_named(move, old, new):
 )
 def test_offset_of_a_group_that_changed_on_both_sides(origin, destination, last_copied, expected):
     assert should_copy_offset(origin, destination, last_copied) is expected
+
+
+def test_settings_follow_the_source_unless_the_operator_chose_them(move, old, new):
+    keys = ["retention_ms", "retention_bytes", "delete_retention_ms", "min_compaction_lag_ms"]
+
+    def values():
+        return [int(new.describe_topic("a").config[key]) for key in keys]
+
+    old.alter_topic("a", config=dict.fromkeys(keys, 7_000_000) | {"flush_ms": 5})
+    move.make_plan()
+    text = move.plan.read_text().replace("retention_bytes = 7", "retention_bytes = 8")
+    move.plan.write_text(text.replace("min_compaction_lag_ms = 7000000", ""))
+    move.run("topics")
+    assert values() == [7_000_000, 8_000_000, 7_000_000, 0]
+    new.alter_topic("a", config={"delete_retention_ms": 1})
+    move.make_plan()  # a new plan does not undo the choices
+    assert "keeps retention_bytes=8000000" in move.run("topics")
+    old.alter_topic("a", config=dict.fromkeys(keys, 9_000_000) | {"flush_ms": None})
+    assert "b: keeps" not in move.run(*CUTOVER)
+    move.run("topics")
+    assert values() == [9_000_000, 8_000_000, 1, 0]
+    assert new.describe_topic("a").config_sources["flush_ms"] != "topic"
+    assert "its retention_bytes=9000000" in move.run("rollback", "--dry-run")
+
+
+def test_migration_of_format_1_continues_and_names_different_settings(move, old, new):
+    text = re.sub("settings_digest.*", "", move.plan.read_text())
+    move.plan.write_text(text.replace("format = 2", "format = 1"))
+    new.delete_topic("_migration")
+    for name in "ab":
+        old.alter_topic(name, config={"retention_ms": 9_000_000})
+    assert "although Kafka has 9000000" in move.run(*CUTOVER, "--topic", "a")
+    move.make_plan()
+    assert move.run("topics").count("set retention_ms=9000000") == 1

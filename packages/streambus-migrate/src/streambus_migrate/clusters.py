@@ -28,6 +28,18 @@ class Clusters(NamedTuple):
 
 
 @asynccontextmanager
+async def open_target(plan: Plan) -> AsyncIterator[tuple[AsyncImporter, AsyncAdmin, Checkpoints]]:
+    """Open the clients of a plan's target."""
+    security = target_security()
+    async with (
+        AsyncImporter(plan.target, security=security) as importer,
+        AsyncAdmin(plan.target, security=security) as admin,
+        AsyncProducer(plan.target, security=security) as producer,
+    ):
+        yield importer, admin, Checkpoints(admin, importer, producer)
+
+
+@asynccontextmanager
 async def open_clusters(plan: Plan) -> AsyncIterator[Clusters]:
     """Open the clusters of a plan, and check that the source is the planned cluster.
 
@@ -35,15 +47,12 @@ async def open_clusters(plan: Plan) -> AsyncIterator[Clusters]:
         StoppedError: The source's cluster id differs from the plan's.
         MigrateError, ClientError: A cluster cannot be reached.
     """
-    security = target_security()
     async with (
         KafkaCluster(plan.source, read_security_config(plan.source_config)) as source,
-        AsyncImporter(plan.target, security=security) as importer,
-        AsyncAdmin(plan.target, security=security) as admin,
-        AsyncProducer(plan.target, security=security) as producer,
+        open_target(plan) as target,
     ):
         await source.topics([topic.name for topic in plan.included_topics])
         if source.cluster_id != plan.source_cluster:
             problem = f"the plan is for Kafka cluster {plan.source_cluster}, but the source is"
             raise StoppedError("everything", f"{problem} {source.cluster_id}")
-        yield Clusters(source, importer, admin, Checkpoints(admin, importer, producer))
+        yield Clusters(source, *target)

@@ -5,6 +5,8 @@ from __future__ import annotations
 from dataclasses import MISSING, asdict, dataclass, field, fields
 from typing import TYPE_CHECKING, Any
 
+from xxhash import xxh32_hexdigest
+
 from streambus_client import TopicPartition
 from streambus_client.errors import InputError
 from streambus_client.inputs.documents import parse_toml
@@ -15,7 +17,8 @@ if TYPE_CHECKING:
     from streambus_migrate.config.values import Value
     from streambus_protocol.kafka.messages.metadata import MetadataResponseTopic
 
-FORMAT = 1
+FORMAT = 2
+"""Format 2 added ``settings_digest``; format 1 is still read."""
 _BYTES_MAX = 64 * 1024 * 1024
 _TOML_TYPES: dict[str, tuple[type, type | None, str]] = {
     "str": (str, None, "a string in quotes"),
@@ -41,6 +44,7 @@ class PlannedTopic:
         size_bytes: The size on the source's disks; 0 if the source did not report it.
         records_per_s: The write rate measured during planning.
         settings: The copy's settings, under StreamBus's names; the operator may edit them.
+        settings_digest: `digest_settings` of the unedited settings; empty if they are unknown.
     """
 
     name: str
@@ -51,6 +55,13 @@ class PlannedTopic:
     size_bytes: int = 0
     records_per_s: int = 0
     settings: dict[str, Value] = field(default_factory=dict)
+    settings_digest: str = ""
+
+    def is_edited(self, key: str) -> bool:
+        """Whether the operator has added, changed or removed a setting, or may have."""
+        planned = dict(each.partition(":")[::2] for each in self.settings_digest.split())
+        value = _digest(self.settings[key]) if key in self.settings else None
+        return not planned or planned.get(_digest(key)) != value
 
     @property
     def topic_partitions(self) -> list[TopicPartition]:
@@ -120,6 +131,15 @@ class Plan:
         return tuple(included[name] for name in names) if names else self.included_topics
 
 
+def digest_settings(settings: dict[str, Value]) -> str:
+    """Record settings as hashes, which a search and replace in the plan leaves unchanged."""
+    return " ".join(f"{_digest(key)}:{_digest(value)}" for key, value in settings.items())
+
+
+def _digest(value: Value) -> str:
+    return xxh32_hexdigest(str(value).encode())
+
+
 def encode_plan(plan: Plan) -> str:
     """Encode a plan as TOML that an operator can edit and `decode_plan` can parse."""
     import tomli_w
@@ -150,7 +170,7 @@ def decode_plan(path: str, content: str) -> Plan:
     """
     try:
         document = parse_toml(content, path)
-        if document.pop("format", None) != FORMAT:
+        if document.pop("format", None) not in (1, FORMAT):
             raise PlanError(f"{path}: is not a plan that this version can read; plan again")
         _check_table(document, Plan, path)
         for number, topic in enumerate(document.get("topics", ()), 1):

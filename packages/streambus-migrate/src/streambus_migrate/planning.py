@@ -12,7 +12,7 @@ from streambus_migrate.config.conversion import convert
 from streambus_migrate.config.properties import Entry, Section
 from streambus_migrate.config.topic_keys import TOPIC
 from streambus_migrate.errors import SourceError, SourceRefusalError
-from streambus_migrate.plan import Plan, PlannedTopic
+from streambus_migrate.plan import Plan, PlannedTopic, digest_settings
 from streambus_migrate.source.groups import committed_offsets, list_groups, report_share_groups
 from streambus_migrate.source.inventory import (
     LATEST,
@@ -94,6 +94,7 @@ async def make_plan(
                 size_bytes,
                 rates.get(name, 0),
                 converted,
+                digest_settings(converted),
             )
         )
     await report_share_groups(source, warn)

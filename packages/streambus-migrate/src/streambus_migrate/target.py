@@ -1,4 +1,4 @@
-"""Migration state, topic creation and reads on the target StreamBus cluster."""
+"""Migration state and reads on the target StreamBus cluster."""
 
 from __future__ import annotations
 
@@ -7,11 +7,8 @@ from typing import TYPE_CHECKING
 
 from streambus_client import Security
 from streambus_client.errors import (
-    InvalidSettingError,
     TopicNotFoundError,
-    UnsupportedByBrokerError,
 )
-from streambus_migrate.errors import StoppedError
 from streambus_protocol import BatchFlags, check_batch, iterate_batches
 
 if TYPE_CHECKING:
@@ -20,15 +17,6 @@ if TYPE_CHECKING:
     from streambus_client import AsyncAdmin, AsyncImporter, TopicPartition
     from streambus_migrate.plan import Plan, PlannedTopic
     from streambus_protocol import BatchHeader
-
-_TUNING = ("flush_", "min_cleanable_dirty_ratio", "segment_ms")
-"""The prefixes of settings that a target below cluster version 5 can do without."""
-_DISABLED = (
-    ("timestamp_after_ms_max", -1),
-    ("timestamp_before_ms_max", -1),
-    ("unclean_leader_election", False),
-)
-"""Values that describe how such a target behaves anyway."""
 
 
 class MigrationState(StrEnum):
@@ -117,55 +105,3 @@ def target_security() -> Security | None:
         InvalidArgumentError: The named profile does not exist.
     """
     return Security.chosen()
-
-
-async def create_target_topic(admin: AsyncAdmin, plan: Plan, topic: PlannedTopic) -> str:
-    """Create the target topic, or add partitions to match the source.
-
-    Returns:
-        The action taken: ``created``, ``N partitions added``, ``is there``.
-
-    Raises:
-        StoppedError: A topic with this name exists, and is not a copy of the source topic.
-        ClientError: The target rejects the request.
-    """
-    origin = plan.provenance(topic)
-    try:
-        found = await admin.describe_topic(topic.name)
-    except TopicNotFoundError:
-        return await _create(admin, topic, origin)
-    known = found.config.get("imported_from", "")
-    if known == rollback_marker(origin):
-        raise StoppedError(topic.name, MigrationState.ROLLED_BACK.blocker)
-    if known != origin:
-        description = f"is a copy of {known}" if known else "was not made by a migration"
-        raise StoppedError(topic.name, f"the target has a topic of this name, which {description}")
-    missing = topic.partitions - len(found.partitions)
-    if missing > 0:
-        await admin.alter_topic(topic.name, partitions=topic.partitions)
-        return f"{missing} partitions added"
-    return "is there"
-
-
-async def _create(admin: AsyncAdmin, topic: PlannedTopic, origin: str) -> str:
-    """Create a copy. If the target refuses settings that only tune it, leave them out and say so.
-
-    Kafka 3 allows smaller files than the target accepts, and an older target knows fewer settings.
-    """
-    config = {**topic.settings, "importing": True, "imported_from": origin}
-    files = [key for key in config if key.startswith("kafka.")]
-    tuning = [key for key in config if key.startswith(_TUNING) or (key, config[key]) in _DISABLED]
-    optional = [keys for keys in (files, tuning) if keys]
-    dropped: list[str] = []
-    outcome = "created"
-    while True:
-        kept = {key: value for key, value in config.items() if key not in dropped}
-        try:
-            await admin.create_topic(topic.name, partitions=topic.partitions, config=kept)
-        except (InvalidSettingError, UnsupportedByBrokerError) as error:
-            if not optional:
-                raise
-            dropped += optional.pop(0)
-            outcome = f"created without {', '.join(dropped)}: {error}"
-        else:
-            return outcome

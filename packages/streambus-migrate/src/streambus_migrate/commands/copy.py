@@ -257,20 +257,21 @@ def topics(
     """Create the plan's topics on the target.
 
     Each topic gets the partitions and settings of its source, and is read-only until `cutover`.
+    Repeating the command applies a changed plan.
     """
 
     async def work() -> int:
-        from streambus_client import AsyncAdmin
         from streambus_client.errors import InvalidSettingError, InvalidTopicError
+        from streambus_migrate.clusters import open_target
         from streambus_migrate.plan import read_plan
-        from streambus_migrate.target import create_target_topic, target_security
+        from streambus_migrate.topics import create_target_topic
 
         migration = read_plan(plan_file)
         rows = []
-        async with AsyncAdmin(migration.target, security=target_security()) as admin:
+        async with open_target(migration) as (_, admin, checkpoints):
             for topic in migration.select_topics(only or []):
                 try:
-                    done = await create_target_topic(admin, migration, topic)
+                    done = await create_target_topic(admin, checkpoints, migration, topic)
                 except StoppedError as error:
                     done = f"stopped: {error.reason}"
                 except (InvalidSettingError, InvalidTopicError) as error:

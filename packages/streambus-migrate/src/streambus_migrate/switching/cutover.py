@@ -2,7 +2,7 @@
 
 1. Run the cheap checks for every selected topic, and for every group that reads one.
 2. Copy and compare the remaining records of these topics, and of the groups' other topics.
-3. Move each group with its offsets on all its topics.
+3. Apply Kafka's current settings, and move each group with its offsets on all its topics.
 4. Make the selected topics writable.
 
 A failed check leaves every topic read-only. Repeating an interrupted cutover finishes it.
@@ -29,6 +29,7 @@ from streambus_migrate.source.inventory import LATEST, high_watermarks, list_off
 from streambus_migrate.switching.groups import ACTIVE, MOVED, move_group
 from streambus_migrate.switching.problems import Problems
 from streambus_migrate.target import MigrationState, fetch_migration_state
+from streambus_migrate.topics import sync_settings
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Sequence
@@ -88,7 +89,9 @@ class Cutover:
         watch = functools.partial(self._watch_source, quiet_s)
         await self._run_steps(self._check, watch, self._copy, self._verify)
         if not self._dry_run:
-            await self._run_steps(self._check_source_idle, self._move_groups, self._open_topics)
+            await self._run_steps(
+                self._check_source_idle, self._sync_settings, self._move_groups, self._open_topics
+            )
         return self._problems
 
     async def _run_steps(self, *steps: Callable[[], Awaitable[None]]) -> None:
@@ -134,6 +137,7 @@ class Cutover:
             await clusters.checkpoints.check_writable()
         for topic in self._opening:
             await clusters.admin.alter_topic(topic.name, config=_WRITABLE, validate_only=True)
+        await self._sync_settings(dry_run=True)
         await self._check_groups_idle()
         await self._move_groups(dry_run=True)
 
@@ -224,6 +228,12 @@ class Cutover:
                 self._notify(f"{topic.name}: {count:,} records are the same")
 
     # --- the switch ----------------------------------------------------------------------------
+
+    async def _sync_settings(self, *, dry_run: bool = False) -> None:
+        for topic in self._opening:
+            with self._problems.collect():
+                for remark in await sync_settings(self._clusters, topic, dry_run=dry_run):
+                    self._notify(f"{topic.name}: {remark}")
 
     async def _move_groups(self, *, dry_run: bool = False) -> None:
         for group, commits in self._commits.items():

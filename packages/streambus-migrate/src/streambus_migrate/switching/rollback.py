@@ -29,6 +29,7 @@ from streambus_migrate.switching.groups import OffsetChanges, compare_offsets, d
 from streambus_migrate.switching.problems import Problems
 from streambus_migrate.switching.reverse_copy import ReverseCopy
 from streambus_migrate.target import MigrationState, fetch_migration_state, rollback_marker
+from streambus_migrate.topics import read_source_settings
 from streambus_protocol import SHARE_KIND, ErrorCode
 
 if TYPE_CHECKING:
@@ -38,6 +39,7 @@ if TYPE_CHECKING:
     from streambus_migrate.plan import Plan, PlannedTopic
 
 MOVED_BACK, ACTIVE_IN_SOURCE = "moved back", "has members in the source: stop them, and repeat this"
+_RETENTION_SETTINGS = ("cleanup_policy", "retention_bytes", "retention_ms")
 _FENCE_ATTEMPTS, _FENCE_PAUSE_S = 300, 0.1
 
 
@@ -130,11 +132,18 @@ class Rollback:
         if any(copy.checkpoint.position < copy.log.next_offset for copy in copies):
             await admin.check_permission("read", topic.name)
             await check_may_write(self._clusters.source, topic.name)
+        config = (await admin.describe_topic(topic.name)).config
+        theirs = await read_source_settings(self._clusters.source, topic.name) or {}
+        for key in _RETENTION_SETTINGS:
+            if theirs.get(key, config[key]) != config[key]:
+                self._notify(
+                    f"{topic.name}: Kafka will apply its {key}={theirs[key]} to the records, not"
+                    f" the target's {config[key]}"
+                )
         if not self._accept_loss:
-            policy = (await admin.describe_topic(topic.name)).config["cleanup_policy"]
             for copy in copies:
                 copy.check_complete()
-                if state is MigrationState.SWITCHED and "compact" in policy:
+                if state is MigrationState.SWITCHED and "compact" in config["cleanup_policy"]:
                     await copy.check_deletions()
         self._copies[topic.name] = copies
 
