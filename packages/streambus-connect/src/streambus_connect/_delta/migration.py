@@ -170,8 +170,8 @@ def plan(
     for name, field in left.items():
         is_dropped = name in last.names or name in definition.former
         is_declared = name.lower() in declared
-        if is_declared and name not in last.names:
-            drops = False
+        if (is_declared or name in definition.withheld_names) and name not in last.names:
+            drops = is_dropped = False
         elif is_dropped:
             drops = is_exclusive or is_declared or _is_own(field)
             drops &= is_replaced or name not in last.key

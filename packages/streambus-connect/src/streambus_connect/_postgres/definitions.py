@@ -81,7 +81,7 @@ class Definitions:
     ) -> None:
         self._encoded = _encoded_types(settings)
         self._connection, self._publication = connection, publication
-        self._shapes: dict[str, str | None] = {}
+        self._shapes: dict[str, object] = {}  # each with the withheld columns
         self._shown: dict[str, set[str]] = {}  # also the columns that no marker has had
         self.by_name: dict[str, TableDefinition] = {}
 
@@ -96,7 +96,8 @@ class Definitions:
         selected = {each.oid for each in publication.tables.values() if copies}
         for name, member in members.items():
             if table := publication.tables.get(name):
-                if name not in paused and member.shape != self._shapes.get(name):
+                shape = member.shape, publication.exclusions.unsettled(table)
+                if name not in paused and shape != self._shapes.get(name):
                     changed.append(table)
             elif member.oid in selected or member.oid not in publication.catalog:
                 self._shapes.pop(name, None)
@@ -112,8 +113,9 @@ class Definitions:
             shown.update(publication.shown(table))
             if definition := self._definition(table, columns):
                 former = tuple(sorted(shown.difference(definition.names)))
-                self.by_name[table.name] = replace(definition, former=former)
-                self._shapes[table.name] = members[table.name].shape
+                withheld = publication.exclusions.unsettled(table)
+                self.by_name[table.name] = replace(definition, former=former, withheld=withheld)
+                self._shapes[table.name] = members[table.name].shape, withheld
 
     def _definition(
         self, table: Table, found: Mapping[tuple[int, int, int], _Column]

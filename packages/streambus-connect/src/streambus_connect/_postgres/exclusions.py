@@ -339,6 +339,12 @@ class Exclusions:
             or self.history.withholds(oid, number, table, name)
         }
 
+    def unsettled(self, table: Table) -> tuple[tuple[int, str], ...]:
+        """The number and name of each column that the settings select, but no record contains."""
+        numbers = {each[0] for each in (*self.withheld(table), *self.history.withheld(table))}
+        fields = (each for each in table.layout.fields if each.number in numbers)
+        return tuple((x.number, x.name) for x in fields if x.name not in table.layout.key)
+
     def hidden_in_change(
         self, oid: int, table: str, types: Mapping[str, int], fields: Sequence[Field]
     ) -> set[str] | None:

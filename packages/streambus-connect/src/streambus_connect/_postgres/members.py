@@ -16,7 +16,7 @@ from streambus_connect._plugin import Context, Finding, TableState
 from streambus_connect._postgres.catalog import has_older_rows, is_locked, read_labels
 from streambus_connect._postgres.checks import slot_findings
 from streambus_connect._postgres.settings import PostgresSettings, matches
-from streambus_connect._postgres.shapes import Drift, Published
+from streambus_connect._postgres.shapes import Drift, Published, has_had
 from streambus_connect._postgres.withheld import withheld_states
 from streambus_connect._rows.tables import snapshot_remedy
 
@@ -260,8 +260,17 @@ class Members:
         for name, member in self._position.tables.items():
             table = self._publication.tables.get(name)
             is_due = member.missed in _REPAIRED and not (member.keeps_rows or name in self.paused)
-            if table and is_due and not settings.is_outbox(name) and self._can_copy(table):
+            if not (table and is_due) or self._would_lose_values(table, member):
+                continue
+            if not settings.is_outbox(name) and self._can_copy(table):
                 self._copy_again(name, member.without_missed())
+
+    def _would_lose_values(self, table: Table, member: Member) -> bool:
+        """Whether a copy would replace all rows in sinks, without a column that they have."""
+        if not member.shape or (table.layout.key and member.missed != "key"):
+            return False
+        withheld = self._publication.exclusions.unsettled(table)
+        return any(has_had(member.shape, [name]) for _, name in withheld)
 
     def _copy_again(self, name: str, member: Member) -> None:
         position = self._position

@@ -64,6 +64,8 @@ class TableDefinition(Struct, frozen=True, omit_defaults=True):
         former: The names that only the columns of earlier definitions had.
         encoded: The types that records hold as numbers or bytes, without an inline schema.
         fate: Why the table no longer exists under its name; None while it does.
+        withheld: The number and name of each column that the settings select, but records lack.
+            If it was published before, it stays in ``columns``, so that no sink drops it.
     """
 
     oid: int
@@ -72,11 +74,17 @@ class TableDefinition(Struct, frozen=True, omit_defaults=True):
     former: tuple[str, ...] = ()
     fate: Literal["dropped", "renamed"] | None = None
     encoded: tuple[str, ...] = ()
+    withheld: tuple[tuple[int, str], ...] = ()
 
     @property
     def names(self) -> list[str]:
         """The names of the columns."""
         return [each.name for each in self.columns]
+
+    @property
+    def withheld_names(self) -> set[str]:
+        """The names in ``withheld``."""
+        return {name for _, name in self.withheld}
 
     def after(self, last: TableDefinition | None) -> TableDefinition:
         """Add what only the previous definition knows."""
@@ -84,6 +92,15 @@ class TableDefinition(Struct, frozen=True, omit_defaults=True):
             return self
         if self.fate:
             return replace(last, fate=self.fate)
-        names, earlier = set(self.names), dict.fromkeys((*last.former, *last.names, *self.former))
+        # A withheld column keeps its last published type, because a conversion may discard values.
+        kept = [
+            replace(each, number=number, name=name, is_required=False)
+            for number, name in self.withheld
+            for each in last.columns
+            if (each.number == number if last.oid == self.oid else each.name == name)
+        ]
+        columns = tuple(sorted((*self.columns, *kept), key=lambda each: each.number))
+        names = {each.name for each in columns}
+        earlier = dict.fromkeys((*last.former, *last.names, *self.former))
         former = [each for each in earlier if each not in names]
-        return replace(self, former=tuple(former[-_FORMER_MAX:]))
+        return replace(self, columns=columns, former=tuple(former[-_FORMER_MAX:]))

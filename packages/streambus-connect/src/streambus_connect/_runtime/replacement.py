@@ -87,6 +87,8 @@ class Replacement:
         marker, sink, positions = self._marker, self._sink, self._positions
         starts = {where: marker.start(where) for where in positions}
         retained, facts = retained_offsets(self._task.admin, marker.topic), sink.facts(marker.topic)
+        if marker.definition:  # a row that was removed for lacking such a value would lose it
+            facts = facts._replace(unique=set(facts.unique) - marker.definition.withheld_names)
         entries = {where: coverage.entries[where] for where in positions}
         firsts = {where: each.since or 0 for where, each in entries.items()}
         if not all(_has_reached(positions[where], first) for where, first in firsts.items()):

@@ -105,7 +105,7 @@ class Passes:
         self._compare(list(counts))
         for pair, count in counts.items():
             result = pair.result
-            if result.reason in (None, "rows"):
+            if result.reason in (None, "rows", "withheld"):
                 result.repaired = max(count - _differences(result), 0)
                 if not (result.extra or result.duplicate or result.ignored_rows):
                     pair.sink.on_repaired(pair.copy)
@@ -216,7 +216,11 @@ class Passes:
             )
         elif not (obstacle := self._difference(pair)):
             if not pair.has_uncounted_rows:
-                result.result = "equal"
+                if waiting := self._source.waiting_of(result.table):
+                    result.reason = "withheld"
+                    result.problem, result.remedy = waiting.problem, waiting.remedy
+                else:
+                    result.result = "equal"
                 return
             problem = f"{result.table} has no key, and equal rows changed during each comparison"
             obstacle = pair.doubt or Obstacle(
