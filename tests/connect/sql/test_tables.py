@@ -61,6 +61,31 @@ def test_widened_source_key_overwrites_no_row(target):
     assert sorted(target.rows()) == [(1, 1), (1, 2)]
 
 
+def test_key_of_a_partitioned_source_pauses_only_before_an_overwrite(target):
+    target.open("id int primary key, day date", mode="cdc")
+    old, new = {"id": 1, "day": "2026-01-01"}, {"id": 1, "day": "2026-02-01"}
+    [finding] = target.sink.check(target.batches(change("c", **old), keys=[old]))
+    assert not finding.is_error
+    target.write(change("c", **old), change("u", **old), keys=[old] * 2)
+    for record in (change("c", **new), None):
+        with pytest.raises(OutageError, match="its primary key, as in the records"):
+            target.write(record, keys=[new])
+    target.write(change("d", old), None, change("c", **new), keys=[old, old, new])
+    assert target.sql("select id, day::text from t") == [(1, "2026-02-01")]
+
+
+def test_source_with_a_new_prefix_continues_in_its_table(target):
+    target.open("id int primary key, v text", mode="cdc")
+    for prefix in ("old", "new"):
+        target.open(mode="cdc")
+        target.sink.context.topics = (f"{prefix}.*",)
+        target.write(change("r", id=1, v=prefix), topic=f"{prefix}.public.t")
+    assert (target.rows(), target.sink.context.warnings) == ([(1, "new")], [])
+    target.sink.context.topics = ("*",)
+    with pytest.raises(OutageError, match="have a key in common"):
+        target.write(change("r", id=1, v="shard"), topic="shard.public.t")
+
+
 def test_configured_key_can_change(target):
     target.open("code text unique, id int", mode="cdc", key=("code",))
     target.write(change("c", id=1, code="a"))

@@ -157,6 +157,8 @@ def _key_risks(plan: Plan, record_key: object, partition_count: int) -> Iterator
         problem = f"the record key lacks {extra}, so changes may miss their rows in {name}"
         remedy = f"set key = {list(record_key)}, or give the source table REPLICA IDENTITY FULL"
         yield Finding(problem, remedy, is_error=False)
+    if plan.wider_key:
+        yield plan.wider_key_finding()
     others = [each for each in plan.table.indexes if not key <= set(each.columns)]
     if partition_count > 1 and any(each.is_immediate for each in others):
         problem = f"a row of {name} is invalid if it takes a unique value before another frees it"

@@ -6,7 +6,15 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 from streambus_connect._plugin import Finding
-from streambus_connect._rows.changes import Change, Origin, Row, is_envelope, key_of, refuse
+from streambus_connect._rows.changes import (
+    Change,
+    Origin,
+    Row,
+    is_envelope,
+    key_of,
+    refuse,
+    to_json,
+)
 from streambus_connect._rows.offsets import OFFSETS_COLUMNS
 from streambus_connect._rows.reader import MALFORMED, RowReader, exact_doubles, origins_of
 from streambus_connect._sql.database import Table, quoted
@@ -52,6 +60,7 @@ class Plan:
     Attributes:
         table: The destination.
         key: The columns that identify a row; empty if rows are only added and removed.
+        wider_key: The fields of the record key, if it has more than the primary key that is used.
         changes: What to write. Deletes that the settings ignore are left out.
         fields: The names of the key and of all fields, in order.
         missing: The values other than null of each field that has no column.
@@ -61,6 +70,8 @@ class Plan:
         self, settings: SqlSettings, reader: RowReader, table: Table, batches: list[RecordColumns]
     ) -> None:
         self._settings, self.table = settings, table
+        self._reader, self._batches = reader, batches
+        self.wider_key: list[str] = []
         self.key = [] if settings.mode == "insert" else self._find_key(reader, batches)
         if settings.mode == "insert":
             values = zip(origins_of(batches), reader.values(batches), strict=True)
@@ -84,7 +95,7 @@ class Plan:
         """Prefer the setting, then a record key that is unique in the table, then its own key.
 
         Changes without a record key may give two rows the same deferrable key for a moment.
-        Changes whose record key has gained columns would overwrite each other by the old key.
+        Changes whose record key has gained columns could overwrite each other by the old key.
         """
         if self._settings.key:
             return list(self._settings.key)
@@ -96,13 +107,48 @@ class Plan:
             with suppress(InvalidRecordError):
                 for found in reader.last_keys(batches):
                     if isinstance(found, dict) and found.keys() > set(primary):
-                        return list(found)
+                        table = self.table
+                        if (
+                            self._settings.follow_migrations
+                            or not table.is_plain
+                            or table.indexes_on(found)
+                        ):
+                            return list(found)
+                        self.wider_key = list(found)
+                        return primary
         if not primary or len(indexes) > 1:
             with suppress(InvalidRecordError):
                 found = reader.first_key(batches)
                 if isinstance(found, dict) and (not primary or self.table.indexes_on(found)):
                     return list(found)
         return primary
+
+    def wider_key_finding(self) -> Finding:
+        """The risk of `wider_key`. A partitioned source has such a key, although its IDs differ."""
+        problem = f"rows with different record keys may share the primary key of {self.table.name}"
+        key = quoted(self.wider_key)
+        return Finding(
+            problem, f"make ({key}) its primary key, as in the records, or set key", False
+        )
+
+    def first_keys(self) -> list[Row] | None:
+        """The first record key of each primary key; None if a record would replace another row.
+
+        A stored row is the same row only if it has all columns of that record key.
+        """
+        keys = dict(zip(origins_of(self._batches), self._reader.keys(self._batches), strict=True))
+        first: dict[bytes, Row] = {}
+        present: dict[bytes, Row | None] = {}
+        for change in self.changes:
+            if not (isinstance(key := keys[change.origin], dict) and key.keys() >= set(self.key)):
+                continue
+            key = {x: key.get(x, (change.row or {}).get(x)) for x in self.wider_key}
+            identity = to_json([key[each] for each in self.key])
+            if present.get(identity) not in (None, key):
+                return None
+            first.setdefault(identity, key)
+            present[identity] = None if change.row is None else key
+        return list(first.values())
 
     def _values(self, name: str) -> list[Any]:
         if not _is_column_name(name):
@@ -152,8 +198,6 @@ class Plan:
                 yield Finding(f"{table} has no column {quoted(self.missing)}", alteration)
             if key and self.table.is_plain and not self.table.indexes_on(self.key):
                 remedy = f"ALTER TABLE {table} ADD UNIQUE ({key});"
-                if set() < set(self.table.primary_key) < set(self.key) and not settings.key:
-                    remedy = f"make ({key}) its primary key, as in the records, or set key"
                 yield Finding(f"{table} has no unique constraint on its key", remedy)
             if not key and settings.mode == "upsert" and self.changes:
                 yield Finding(f"{table} has no key", "add a primary key, or set key")

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import time
 from contextlib import ExitStack, contextmanager, suppress
+from fnmatch import fnmatchcase
 from typing import TYPE_CHECKING
 
 import psycopg
@@ -227,6 +228,9 @@ class SqlSink(TableSink):
         found = database.execute(_NAMESAKES.format(self._offsets), values).fetchall()
         tables = {each: self._route(database, each, []).parts for [each] in found} | self._tables
         for other in (x for x, each in tables.items() if each == parts and x != topic):
+            is_read = any(fnmatchcase(other, each) for each in self.context.topics)
+            if not is_read and other.split(".")[-2:] == topic.split(".")[-2:]:
+                continue  # the same table, under its source's former prefix
             for finding in check_names(self.settings, {topic: parts, other: parts}):
                 self.context.warn(f"{finding.problem}; remedy: {finding.remedy}")
                 self._namesakes |= {topic: finding, other: finding}
@@ -246,6 +250,16 @@ class SqlSink(TableSink):
         if keys and writer.count_keys(keys):
             problem = f"{shared.problem}, and have a key in common"
             raise TableError(topic, Finding(problem, shared.remedy))
+
+    def _fits_primary_key(self, database: Database, plan: Plan) -> bool:
+        """Whether each row that the primary key finds is the one that the record key names."""
+        if not (keys := plan.first_keys()):
+            return keys is not None
+        if not plan.table.columns.keys() >= set(plan.wider_key):
+            return False
+        keys = comparable(self.settings, plan.table, keys, are_keys=True)
+        writers = (Writer(database, plan.table, each) for each in (plan.key, plan.wider_key))
+        return len({each.count_keys(keys) for each in writers}) == 1
 
     def _advance(self, database: Database, old: Positions, new: Positions) -> None:
         moves = [{**each._asdict(), "old": old.get(each), "new": new[each]} for each in sorted(new)]
@@ -298,6 +312,8 @@ class SqlSink(TableSink):
         if self.settings.add_columns and (alteration := plan.alteration()):
             database.execute(alteration)
             plan.table = database.describe(plan.table.name)
+        if plan.wider_key and not self._fits_primary_key(database, plan):
+            raise TableError(topic, plan.wider_key_finding())
         plan.convert()
         writer = Writer(
             database,
