@@ -5,9 +5,11 @@ import pytest
 from examples.connect.sqlite_plugins import RowSink
 from streambus_client import RecordColumns, TopicPartition, dead_letter_origin
 from streambus_connect import Position
+from streambus_connect._failure_points import intercepted
 from streambus_connect._runtime.positions import advanced, positions_after, verified_offsets
 from streambus_connect.errors import InvalidRecordError
 from tests.connect.events import SINK, Events, numbers
+from tests.connect.lake.lakes import Lake
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.streambus(retention_check_ms=100)
@@ -291,3 +293,16 @@ def test_only_dead_letters_make_the_sink_unhealthy(pipeline, start):
     assert running.wait(lambda: running.status.tables)[0].reason == "all_refused"
     pipeline.produce("t", numbers(1))
     running.wait(lambda: running.status.is_healthy)
+
+
+def test_dead_letters_between_valid_records_never_make_the_sink_unhealthy(pipeline, tmp_path):
+    pipeline.admin.create_topic("t", partitions=1)
+    running, states = pipeline.start(Lake(tmp_path, "jsonl", dead_letters="dead").file), []
+
+    def observe(*_):
+        states.append(running.task.report().tables)
+
+    with intercepted(observe):
+        pipeline.produce("t", [b"broken", b"{}"] * 12)
+        running.wait_for_records(12)
+    assert (set(states), running.status.dead_letters) == ({()}, 12)

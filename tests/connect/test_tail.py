@@ -1118,3 +1118,40 @@ def test_headers_name_host_file_and_offset(tail, rule, offsets):
 def test_invalid_multiline_pattern_is_named(others, pattern):
     with pytest.raises(ConfigError, match="multiline_end"):
         TailSettings(paths=("a",), topic="t", multiline_end=pattern, **others)
+
+
+@pytest.mark.parametrize("pattern", ["app.log", "app.log*"])
+def test_archived_rotation_needs_no_permission(tail, pause, clock, pattern):
+    tail.paths = (pattern,)
+    append(b"1\n")
+    tail.read()
+    rotate()
+    append(b"2\n")
+    for _ in range(3):
+        tail.read()
+        clock.shift(60)
+    pause()
+    Path("app.log.1").chmod(0)
+    append(b"3\n")
+
+    def read():
+        drop_capabilities()
+        return tail.lines()
+
+    with ThreadPoolExecutor(1) as thread:
+        assert (thread.submit(read).result(60), tail.states()) == ([b"3"], [])
+        tail.stop()
+        Path("app.log.1").chmod(0o200)
+        append(b"late\n", "app.log.1")
+        assert (thread.submit(read).result(60), tail.states()) == ([], ["permission_denied"])
+
+
+def test_log_that_is_read_and_then_removed_is_no_possible_gap(tail, clock):
+    append(b"1\n")
+    tail.read()
+    LOG.unlink()
+    for _ in range(2):
+        clock.shift(60)
+        tail.read()
+    tail.stop()
+    assert tail.lines() == tail.states() == []

@@ -341,6 +341,25 @@ def test_renamed_sink_stops_before_it_repeats_rows(pipeline, tmp_path):
     assert lake.rows() == ids(4)
 
 
+def test_sinks_of_two_clusters_append_to_one_table(pipeline, tmp_path):
+    (lake := Lake(tmp_path, "delta")).write(*ids(2))
+    pipeline.admin.create_topic("t", partitions=1)
+    pipeline.produce("t", encode(ids(2, 5)))
+    lake.file.write_text(lake.file.read_text().replace("sinks.out", "sinks.west"))
+    pipeline.start(lake.file).wait_for_records(3)
+    assert lake.rows() == ids(5)
+
+
+def test_vacuumed_files_are_no_power_loss(tmp_path):
+    lake = Lake(tmp_path, "delta")
+    for each in ids(2):
+        lake.write(each)
+    (table := DeltaTable(lake.root / "t")).optimize.compact()
+    assert table.vacuum(0, dry_run=False, enforce_retention_duration=False)
+    lake.write({"id": 2})
+    assert lake.rows() == ids(3)
+
+
 def test_deleted_table_makes_an_appending_sink_unhealthy(pipeline, tmp_path):
     lake = Lake(tmp_path, "delta")
     for number in range(2):

@@ -46,3 +46,10 @@ def test_large_records_are_decoded_a_few_at_a_time():
     assert max(map(len, chunks)) <= 6
     with pytest.raises(InvalidRecordError, match="too many values"):
         limit_values(batches)
+
+
+def test_wide_object_whose_fields_are_mostly_null_stays_a_struct(tmp_path):
+    names = [f"question_{each}" for each in range(300)]
+    values = [dict.fromkeys(names) | {each: 1} for each in names]
+    (lake := Lake(tmp_path, "parquet")).write(*({"answers": each} for each in values))
+    assert [each["answers"] for each in lake.rows()] == values

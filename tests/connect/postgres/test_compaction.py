@@ -43,6 +43,21 @@ def compact(copies, records, *, expires):
     admin.alter_topic(topic, config={"delete_retention_ms": 10**8})
 
 
+@pytest.mark.streambus(retention_check_ms=200)
+def test_compaction_of_written_records_raises_no_alarm_after_a_restart(copies):
+    del copies.settings["lake"]
+    copies.both("create table t (id int primary key, n int, big text)")
+    copies.sql(f"insert into t values (1, 0, {LARGE})")
+    copies.settle("t")
+    for _ in range(2):
+        copies.sql("update t set n = n + 1")
+        copies.settle("t")
+        assert not copies.states("copy")
+        compact(copies, 1, expires=True)
+        copies.stop()
+    assert not copies.followed
+
+
 @pytest.fixture
 def backlog(copies):
     """The stopped sinks have two rows. Since then, one was deleted and the other updated."""

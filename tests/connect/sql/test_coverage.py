@@ -90,6 +90,17 @@ def test_new_sink_of_a_purged_topic_is_unhealthy_until_that_is_accepted(pipeline
     assert (state.reason, run(pipeline, sql, 1)) == ("history", ())
 
 
+def test_upgraded_sink_of_a_purged_topic_has_missed_nothing(pipeline, sql):
+    send(pipeline, "t", "r", 1)
+    run(pipeline, sql, 1)
+    pipeline.admin.delete_topic("_connect.checkpoints.out")  # release 0.8.0 had none
+    pipeline.admin.alter_topic("t", config={"retention_ms": 1})
+    wait_until(lambda: all(each.earliest == each.latest for each in pipeline.admin.offsets("t")))
+    pipeline.admin.alter_topic("t", config={"retention_ms": None})
+    send(pipeline, "t", "u", 1, big=TOAST)
+    assert not run(pipeline, sql, 1)
+
+
 @pytest.mark.parametrize("kind", ["sql", "delta"])
 def test_row_without_its_toast_value_is_reported_until_it_arrives(pipeline, request, kind):
     file = request.getfixturevalue(kind)

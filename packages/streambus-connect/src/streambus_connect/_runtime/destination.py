@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 import time
+from collections import Counter
 from typing import TYPE_CHECKING
 
 from streambus_client import dead_letter_forms
@@ -153,6 +154,7 @@ class Destination:
         self._records_max, self._limited_until = 0, 0.0  # after a write that was too slow
         self.stored: dict[TopicPartition, Position] = {}
         self._unverified: dict[TopicPartition, Position] = {}
+        self._letters: Counter[str] = Counter()  # by topic; valid records may lie between them
 
     def load(self, partitions: list[TopicPartition]) -> Positions:
         """Read and verify the stored positions of newly assigned partitions."""
@@ -206,6 +208,8 @@ class Destination:
                 reason = error.reason if isinstance(error, TableError) else "invalid_record"
                 self.refused[error.topic] = reason, error.finding.problem, error.finding.remedy
                 pending.append((batches, target))
+        self._task.refusals.update(self._letters)
+        self._letters.clear()
 
     def _write_or_split(self, batches: list[RecordColumns], target: Positions) -> _Parts | None:
         new = {where: each for where, each in target.items() if self.stored.get(where) != each}
@@ -232,7 +236,7 @@ class Destination:
             return self._isolate(batches, error)
         self.stored |= new
         for topic in {batch.topic for batch in batches}:
-            del self._task.refusals[topic]
+            del self._task.refusals[topic], self._letters[topic]
         self._task.on_progress(count)
         return None
 
@@ -264,5 +268,5 @@ class Destination:
         except RecordTooLargeError:
             self._producer.send(topic, pointer.value, key=pointer.key, headers=pointer.headers)
         self._task.status.dead_letters += 1
-        self._task.refusals[record.topic] += 1
+        self._letters[record.topic] += 1
         self._task.context.warn(f"invalid records of {record.topic} were written to {topic}")

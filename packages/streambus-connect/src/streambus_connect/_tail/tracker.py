@@ -29,7 +29,7 @@ from typing import TYPE_CHECKING
 from msgspec.structs import replace
 
 from streambus_connect._plugin import Finding
-from streambus_connect._tail.content import UnsupportedFileError, plain_name
+from streambus_connect._tail.content import COMPRESSED, UnsupportedFileError, plain_name
 from streambus_connect._tail.file import TailedFile, is_prefix
 from streambus_connect._tail.listing import (
     dated_like,
@@ -121,7 +121,8 @@ class Tracker:
         except PermissionError as error:  # after a rotation, only the error has the new path
             path = os.fsencode(error.filename or file.cursor.path).decode(errors="replace")
             remedy = f"run `{_grant_command(Path(path))}`"
-            self.denied[path] = Finding(f"cannot read {path}: permission denied", remedy)
+            if not self._is_read_rotation(path):
+                self.denied[path] = Finding(f"cannot read {path}: permission denied", remedy)
             file.suspend()
         except UnsupportedFileError as error:
             self.warn(f"{error}, and is skipped", "convert it to plain UTF-8")
@@ -137,6 +138,16 @@ class Tracker:
                 idle = min(self._open, key=lambda each: each.is_rotated and not each.is_finished)
                 del self._open[idle]
                 idle.close()
+
+    def _is_read_rotation(self, path: str) -> bool:
+        """Whether a rotated file is read to its end, and unchanged. It then needs no permission."""
+        return any(
+            (x.inode, x.modified_ns, x.unread_bytes) == (status.st_ino, status.st_mtime_ns, 0)
+            and (x.offset == status.st_size or path.endswith(COMPRESSED))
+            and path != os.path.realpath(x.name)
+            for status in regular_files([path]).values()
+            for x in (each.cursor for each in self.files)
+        )
 
     def close(self) -> None:
         """Close all files."""
