@@ -185,6 +185,35 @@ def test_migrations_need_no_remedy_but_truncated_rows_stay_until_one(copies):
     copies.settle("kept")
 
 
+def test_archive_of_a_dropped_partition_is_healthy_until_a_truncate(copies):
+    def migrate(column):
+        copies.sql(f"alter table copy.t add {column} int; alter table t add {column} int default 7")
+
+    def health(column):
+        for name in SINKS:
+            copies.running[name].wait(lambda x=name: f"'{column}': 7" in str(copies.rows(x, "t")))
+        wait_for(copies, SINKS, ("shop.public.t", "stale", "truncate"))
+        return [not copies.running[each].status.tables[0].is_error for each in SINKS]
+
+    copies.sql("""create table t (id int primary key) partition by list (id);
+        create table old partition of t for values in (1); create table new partition of t default;
+        create table copy.t (id int primary key); insert into t values (1), (2)""")
+    copies.settle("t")
+    copies.sql("drop table old")
+    wait_for(copies, ["shop"], ("public.t", "stale", "detach"))
+    migrate("a")
+    assert health("a") == [True, True]
+    copies.stop(*SINKS)  # so that they see only the marker that follows the TRUNCATE
+    copies.sql("truncate t; insert into t values (3)")
+    copies.pipeline.records("shop.public.t", 4)
+    migrate("b")
+    copies.pipeline.records("shop.public.t", 5)
+    copies.settings["lake"]["keep_truncated_rows"] = True
+    copies.start()
+    assert health("b") == [False, True]
+    assert [ids(copies, each) for each in SINKS] == [[1, 2, 3]] * 2
+
+
 def test_sink_asks_for_a_new_key_only_after_the_snapshot_has_removed_duplicates(copies):
     del copies.settings["lake"]
     copies.both("create table u (id int); alter table u replica identity full")

@@ -86,6 +86,7 @@ class DeltaSettings(LakeSettings):
     partition_by: tuple[str, ...] = ()
     exclusive: bool = False
     follow_migrations: bool = False
+    keep_truncated_rows: bool = False
     compact_ms: Annotated[int, Meta(ge=0)] = 3_600_000
 
     def __post_init__(self) -> None:
@@ -93,7 +94,11 @@ class DeltaSettings(LakeSettings):
         for key in (
             ("metadata", "unwrap", "text_column")
             if self.mode == "cdc"
-            else ("key", "exclusive", "follow_migrations")
+            else ("key", "exclusive", "follow_migrations", "keep_truncated_rows")
         ):
             if getattr(self, key):
                 raise ConfigError(key, f"does not suit the mode {self.mode}", remedy="remove it")
+        if self.keep_truncated_rows and self.follow_migrations:
+            raise ConfigError(
+                "keep_truncated_rows", "excludes follow_migrations", remedy="remove one"
+            )

@@ -158,7 +158,10 @@ class Reader:
             {self._topics[x] for x in names if x in self._topics}
             for names in (self.members.copying(), batch.started, batch.ended, keeping)
         )
-        return SnapshotEvents(self._tables, unfinished, started, ended, kept, self._defined)
+        truncated = {self._topics[each] for each in batch.truncated if each in self._topics}
+        return SnapshotEvents(
+            self._tables, unfinished, started, ended, kept, self._defined, truncated
+        )
 
     def _reconcile(self) -> None:
         settings, lineage = self._settings, self._position.lineage
@@ -474,6 +477,7 @@ class Reader:
             members.miss(name, "emptied" if members.can_replace else "truncate")
             if members.can_replace and member.keeps_rows:  # and no scheduled copy replaces them
                 batch.started.add(name)
+                batch.truncated.add(name)
                 batch.ended |= {name}.difference(self._position.pending)
             if member.missed != missed:
                 self._reconcile_at = -math.inf

@@ -103,6 +103,7 @@ class Batch:
         self.is_full = False
         self.started: set[str] = set()
         self.ended: set[str] = set()
+        self.truncated: set[str] = set()
         self._records_max, self._room_bytes, _ = limits
 
     def add(self, record: SourceRecord) -> None:

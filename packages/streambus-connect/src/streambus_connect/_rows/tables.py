@@ -78,6 +78,7 @@ class SnapshotEvents:
         ended: The topics whose snapshot is complete with this batch.
         kept: The started topics whose sinks may keep rows that were truncated or detached.
         definitions: The definition of each topic's table.
+        truncated: The started topics whose table was truncated.
     """
 
     tables: Mapping[str, TableId] = field(default_factory=dict)
@@ -86,6 +87,7 @@ class SnapshotEvents:
     ended: Collection[str] = ()
     kept: Collection[str] = ()
     definitions: Mapping[str, TableDefinition] = field(default_factory=dict)
+    truncated: Collection[str] = ()
 
 
 class TableSource(Source):
@@ -140,12 +142,14 @@ class TableSink(Sink):
         source_tables: The source table of each topic that has a marker. The runtime sets it.
         definitions: The latest definitions of those tables. The runtime sets them too.
         follows_migrations: Whether the sink follows TRUNCATE, and the runtime calls ``migrate``.
+        keeps_truncated: Whether the rows that remain after a TRUNCATE are intended.
     """
 
     rows_max: ClassVar[int] = 10_000
     is_copy = False
     may_skip = True
     follows_migrations = False
+    keeps_truncated = False
     source_tables: Mapping[str, TableId] = {}
     definitions: Mapping[str, TableDefinition] = {}
 

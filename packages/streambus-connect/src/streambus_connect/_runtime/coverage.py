@@ -42,6 +42,10 @@ _MISSED = {
         "the copy of {topic} keeps rows that were truncated or detached in the source",
         "{snapshot}, or keep the rows with `{reset} --accept-gap`",
     ),
+    "kept": (
+        "the copy of {topic} keeps any rows that were truncated or detached in the source",
+        "to remove them, {snapshot}; to hide this state, run `{reset} --accept-gap`",
+    ),
     "rows": ("the copy of {topic} has rows that its last snapshot lacks", _SURPLUS),
     "others": ("the copy of {topic} also has rows that the topic has not written", _SURPLUS),
     "history": (
@@ -86,6 +90,7 @@ class Entry(msgspec.Struct, frozen=True, kw_only=True):
         start: The offset at which the sink began; None if unknown.
         is_written: Whether the destination has had a position since the last reset.
         missed: Why the destination may lack records before its position.
+        keeps_rows: Whether the destination may keep rows on purpose, as of a dropped partition.
         absent: In partition 0, the digests of the keys whose rows the sink could not create.
         snapshot_ms: The time of the last snapshot that the sink has followed or reported.
         since: The start of the last snapshot that has replaced the earlier rows.
@@ -99,6 +104,7 @@ class Entry(msgspec.Struct, frozen=True, kw_only=True):
     start: int | None = None
     is_written: bool = False
     missed: Missed | None = None
+    keeps_rows: bool = False
     absent: frozenset[int] = frozenset()
     snapshot_ms: int = 0
     since: int | None = None
@@ -238,6 +244,15 @@ class Coverage:
             }
         )
 
+    def on_rows_kept(self, partitions: Iterable[TopicPartition], snapshot_ms: int) -> None:
+        """Note a snapshot that was not meant to remove rows. It ends no other state."""
+        self.store(
+            {
+                x: replace(self.entries[x], keeps_rows=True, snapshot_ms=snapshot_ms)
+                for x in partitions
+            }
+        )
+
     def accept(self, partitions: Iterable[TopicPartition], *, is_moved: bool) -> None:
         """Accept what partitions have missed, as ``reset`` does."""
         changes: dict[str, object] = {"is_written": False, "missed": None, "absent": frozenset()}
@@ -247,7 +262,7 @@ class Coverage:
         for where, end in self._task.admin.compaction_offsets(partitions, tombstones=True).items():
             entry = self.entries.get(where, Entry())
             first = max(entry.tombstones_from, end)
-            entries[where] = replace(entry, tombstones_from=first, **changes)
+            entries[where] = replace(entry, tombstones_from=first, keeps_rows=False, **changes)
         self.store(entries)
 
     def _report(self) -> None:
@@ -255,11 +270,14 @@ class Coverage:
 
     def _states(self) -> Iterator[TableState]:
         for (topic, _), entry in self.entries.items():
-            for reason in filter(None, (entry.missed, "values" if entry.absent else None)):
+            kept = "kept" if entry.keeps_rows else None
+            for reason in filter(None, (entry.missed or kept, "values" if entry.absent else None)):
                 snapshot = self.snapshot_remedy(topic) or "request a snapshot at the source"
                 reset = self._task.context.command("reset", "--topic", topic)
                 problem, remedy = (
                     each.format(topic=topic, reset=reset, snapshot=snapshot)
                     for each in _MISSED[reason]
                 )
-                yield TableState(topic, "stale", reason, problem, remedy, reason != "others")
+                code = "truncate" if reason == "kept" else reason
+                is_error = reason not in ("others", "kept")
+                yield TableState(topic, "stale", code, problem, remedy, is_error)

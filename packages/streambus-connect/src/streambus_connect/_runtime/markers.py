@@ -79,6 +79,8 @@ class Marker(msgspec.Struct, frozen=True, kw_only=True):
         is_repeat: Whether the source had published the table before.
         keeps_rows: Whether the snapshot lacks truncated or detached rows, and began automatically.
             Only sinks that follow migrations remove those. TRUNCATE is such a snapshot of no rows.
+        removal_ms: The ``time_ms`` of the last TRUNCATE, or repeated snapshot that removes rows;
+            0 if there was none. Release 0.9.0 did not write it.
         definition: The table's columns and key.
         is_due: Whether a snapshot is scheduled or running, which will have that definition.
         has_moved: Whether the source writes the private topic, and so may leave the shared one.
@@ -93,6 +95,7 @@ class Marker(msgspec.Struct, frozen=True, kw_only=True):
     starts: tuple[int, ...] = ()
     is_repeat: bool = False
     keeps_rows: bool = False
+    removal_ms: int | None = None
     definition: TableDefinition | None = None
     is_due: bool = False
     has_moved: bool = False
@@ -101,6 +104,11 @@ class Marker(msgspec.Struct, frozen=True, kw_only=True):
     def awaits_first_snapshot(self) -> bool:
         """Whether the table is new. Its changes already stream, but it has no definition yet."""
         return self.phase == "none" and self.is_due and self.definition is None
+
+    @property
+    def last_removal_ms(self) -> int:
+        """Without ``removal_ms``, any repeated snapshot may have been a TRUNCATE."""
+        return self.time_ms * self.is_repeat if self.removal_ms is None else self.removal_ms
 
     def start(self, where: TopicPartition) -> int:
         """The records from this offset on add up to the table, once the snapshot is complete."""
@@ -343,8 +351,12 @@ class MarkerWriter:
             marker = replace(
                 marker, keeps_rows=name in events.kept, is_due=name in events.unfinished
             )
-            is_started = name in events.started and is_topic_name(topic)
-            changed[name] = self._started(marker, markers.get(name)) if is_started else marker
+            if name in events.started and is_topic_name(topic):
+                marker = self._started(marker, last := markers.get(name))
+                removes = name in events.truncated or (marker.is_repeat and not marker.keeps_rows)
+                earlier_ms = last.last_removal_ms if last else 0
+                marker = replace(marker, removal_ms=marker.time_ms if removes else earlier_ms)
+            changed[name] = marker
         for name, marker in (markers | changed).items():
             if marker.phase == "copying" and name in events.ended:
                 changed[name] = replace(marker, phase="complete")

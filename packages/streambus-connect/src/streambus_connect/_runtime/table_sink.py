@@ -213,8 +213,13 @@ class TableAttempt(OrderedAttempt):
         elif migrates and step == "report" and self._sink.definitions[topic].fate:
             step = "continue"  # no snapshot of the table can follow, and `migrate` reports that
         if step == "report" and coverage.is_durable:
-            reason: Missed = "truncate" if keeps_rows else "snapshot"
-            coverage.on_snapshot_missed(positions, marker.time_ms, reason)
+            seen_ms = max(coverage.entries[each].snapshot_ms for each in positions)
+            has_removal = any(each.last_removal_ms > seen_ms for each in markers)
+            if marker.keeps_rows and (self._sink.keeps_truncated or not has_removal):
+                coverage.on_rows_kept(positions, marker.time_ms)
+            else:
+                reason: Missed = "truncate" if keeps_rows else "snapshot"
+                coverage.on_snapshot_missed(positions, marker.time_ms, reason)
         elif step in ("wait", "replace"):
             self._pause(_waiting(marker))
         if step == "replace":

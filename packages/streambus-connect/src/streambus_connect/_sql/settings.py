@@ -50,6 +50,7 @@ class SqlSettings:
     exclusive: bool = False  # whether a snapshot may remove rows that its topic does not name
     add_columns: bool = False
     follow_migrations: bool = False
+    keep_truncated_rows: bool = False
     triggers: bool | None = None
     offsets_table: str = "streambus_offsets"
     timeout_ms: Annotated[int, Meta(ge=1000, le=86_400_000)] = 30_000
@@ -68,6 +69,10 @@ class SqlSettings:
         if self.follow_migrations and (self.key or self.add_columns):
             raise ConfigError(
                 "follow_migrations", "replaces key and add_columns", remedy="remove those"
+            )
+        if self.keep_truncated_rows and self.follow_migrations:
+            raise ConfigError(
+                "keep_truncated_rows", "excludes follow_migrations", remedy="remove one"
             )
         table_name("table", self.table)
         table_name("offsets_table", self.offsets_table)
