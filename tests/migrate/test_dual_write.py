@@ -195,6 +195,10 @@ def test_killed_process_loses_no_record(
     with dual_write(str(planned.plan), target.kafka_address or ""):
         there = read(source.address, written)
     assert there == read(target.address, written)
+    planned.run("status")  # records that were copied back are not stranded
+    with Admin(target.address) as admin:
+        admin.delete_topic("_migration")
+    planned.run("status")
 
 
 @pytest.mark.parametrize("away", ["Kafka", "StreamBus"])

@@ -6,7 +6,9 @@ import re
 import pytest
 
 from streambus_client import Admin, Consumer, Producer, TopicPartition
+from streambus_client.errors import TopicIsImportingError
 from streambus_migrate.switching.groups import should_copy_offset
+from tests.migrate.real.programs import read_all
 from tests.support.waiting import wait_until
 
 pytest.importorskip("crc32c", reason="the extra 'kafka' is not installed")
@@ -135,3 +137,42 @@ def test_migration_of_format_1_continues_and_names_different_settings(move, old,
     assert "although Kafka has 9000000" in move.run(*CUTOVER, "--topic", "a")
     move.make_plan()
     assert move.run("topics").count("set retention_ms=9000000") == 1
+
+
+@pytest.mark.parametrize("by_hand", [False, True])
+def test_records_left_in_kafka_are_named_and_brought_over_once(
+    source, target, move, old, new, by_hand
+):
+    with pytest.raises(TopicIsImportingError, match="migrate cutover"):
+        write(target, "a", b"too early")
+    if by_hand:
+        new.alter_topic("a", config={"importing": None})
+        assert "group g has offsets of a only in Kafka" in move.run("verify", code=8)
+    move.run(*CUTOVER, "--topic", "a")
+    assert offsets(new) == [1, 1]
+    write(target, "a", b"x", b"y", b"z")
+    write(source, "a", b"3", b"4", headers=[("h", None)], timestamp_ms=7)
+    for command in (["status"], ["verify"], ["copy", "--until-caught-up"], CUTOVER):
+        assert "offsets 3 to 4 of a[0]" in move.run(*command, code=8)
+    old.reset_group("g", {A: 5})
+    move.run("groups")
+    assert offsets(new) == [3, 1], "the group has not read x and y"
+    move.run("copy", "--stranded")
+    write(source, "a", b"5")
+    move.run("copy", "--stranded")
+    assert "no record is stranded" in move.run("copy", "--stranded")
+    move.run("verify")
+    records = read_all(target.address, "a")
+    assert b"".join(each.value for each in records) == b"012xyz345"
+    assert (records[6].timestamp[1], records[6].headers) == (7, [("h", None)])
+
+
+def test_stranded_record_does_not_replace_a_newer_value(source, target, move, old, new):
+    move.run(*CUTOVER)
+    new.alter_topic("a", config={"cleanup_policy": "compact"})
+    write(target, "a", b"v3", key=b"k", timestamp_ms=3)
+    for key in (b"k", b"other"):
+        write(source, "a", b"v2", key=key, timestamp_ms=2)
+    assert "1 left out" in move.run("copy", "--stranded")
+    values = {each.key: each.value for each in read_all(target.address, "a") if each.key}
+    assert values == {b"k": b"v3", b"other": b"v2"}

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import json
-from contextlib import suppress
+from contextlib import asynccontextmanager, suppress
 from dataclasses import asdict, dataclass
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -23,11 +23,12 @@ from streambus_migrate.target import read_batches
 from streambus_protocol import decode_columns
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import AsyncIterator, Mapping
 
-    from streambus_client import AsyncAdmin, AsyncImporter, AsyncProducer
+    from streambus_client import AsyncAdmin, AsyncImporter, AsyncProducer, AsyncTransaction
 
 TOPIC = "_migration"
+_COMMIT_PAUSE_S = 0.02
 _LOG = TopicPartition(TOPIC, 0)
 
 
@@ -90,9 +91,15 @@ class Checkpoints:
         self._reading = asyncio.Lock()
         self._topic_id: bytes | None = None
 
-    async def refresh(self) -> None:
-        """Read the topic's new records, for `get` and `members`."""
+    async def refresh(self, end: int | None = None) -> None:
+        """Read the topic's new records, for `get` and `members`; wait for those not committed yet.
+
+        Args:
+            end: Only the records before this offset are needed.
+        """
         async with self._reading:
+            if end is not None and end <= self._read_to:
+                return
             log = None
             with suppress(TopicNotFoundError):
                 log = await self._importer.position(_LOG)
@@ -100,14 +107,18 @@ class Checkpoints:
                 self._topic_id, self._entries, self._read_to = topic_id, {}, 0
             if log is None:
                 return
-            start = max(self._read_to, log.log_start_offset)
-            async for batches, reached in read_batches(
-                self._importer, _LOG, start, log.next_offset
-            ):
-                for _, batch in batches:
-                    for record in records_of(decode_columns(batch)):
-                        self._apply(record)
-                self._read_to = reached
+            self._read_to = max(self._read_to, log.log_start_offset)
+            while True:
+                async for batches, reached in read_batches(
+                    self._importer, _LOG, self._read_to, log.next_offset
+                ):
+                    for _, batch in batches:
+                        for record in records_of(decode_columns(batch)):
+                            self._apply(record)
+                    self._read_to = reached
+                if self._read_to >= min(log.next_offset, end or log.next_offset):
+                    return
+                await asyncio.sleep(_COMMIT_PAUSE_S)
 
     def _apply(self, record: Record) -> None:
         name, _, member = (record.key or b"").decode(errors="replace").partition("#")
@@ -136,6 +147,14 @@ class Checkpoints:
             encoded = None if value is None else json.dumps(value).encode()
             sent.append(await self._producer.submit(TOPIC, encoded, key=key.encode(), partition=0))
         return max([(await each).offset for each in sent], default=-1)
+
+    @asynccontextmanager
+    async def transaction(self, key: str, value: Any) -> AsyncIterator[AsyncTransaction]:
+        """Write a value atomically with the records that the block sends."""
+        await self._create_topic()
+        async with self._producer.transaction() as transaction:
+            yield transaction
+            await transaction.send(TOPIC, json.dumps(value).encode(), key=key.encode(), partition=0)
 
     async def check_writable(self) -> None:
         """Check the caller's grants for `put`. Nothing is written."""

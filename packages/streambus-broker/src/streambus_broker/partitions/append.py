@@ -190,10 +190,12 @@ def _refuse_importing(node: Node, topic: str, settings: TopicSettings) -> NoRetu
             f"topic {topic!r} was closed for the promotion of its copy: write to the"
             f" cluster at {settings.moved_to}",
         )
+    remedy = f"`streambus topic alter {topic} --unset importing`"
+    if settings.imported_from.startswith(("kafka:", "rollback:kafka:")):
+        remedy = "write to Kafka until `streambus migrate cutover` has switched it"
     raise RefusedError(
         ErrorCode.TOPIC_IS_IMPORTING,
-        f"topic {topic!r} accepts only imported records until its import ends:"
-        f" `streambus topic alter {topic} --unset importing`",
+        f"topic {topic!r} accepts only imported records until its import ends: {remedy}",
     )
 
 

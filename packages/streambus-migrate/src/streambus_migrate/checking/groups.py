@@ -7,12 +7,14 @@ from typing import TYPE_CHECKING, Any
 from streambus_client import TopicPartition
 from streambus_client.errors import GroupNotFoundError
 from streambus_migrate.source.groups import committed_offsets
+from streambus_migrate.target import MigrationState, fetch_migration_state
 
 if TYPE_CHECKING:
     from collections.abc import Collection
 
     from streambus_client import AsyncAdmin
-    from streambus_migrate.plan import Plan
+    from streambus_migrate.clusters import Clusters
+    from streambus_migrate.plan import Plan, PlannedTopic
     from streambus_migrate.source.cluster import KafkaCluster
 
 
@@ -53,3 +55,31 @@ async def compare_groups(
         ]
         rows.append({"group": group, "holds": not behind, "behind": behind})
     return rows
+
+
+async def was_opened_by_hand(clusters: Clusters, topic: PlannedTopic) -> bool:
+    """Whether a writable topic lacks a checkpoint, so that its groups may not have moved.
+
+    Raises:
+        ClientError: The target does not respond.
+    """
+    log = await clusters.importer.position(TopicPartition(topic.name, 0))
+    return await clusters.checkpoints.load(log.topic_id, 0) is None
+
+
+async def describe_groups_left(clusters: Clusters, plan: Plan, topic: PlannedTopic) -> list[str]:
+    """Describe the groups that lack offsets on a topic that was made writable by hand.
+
+    Raises:
+        SourceError, ClientError: One of the clusters does not respond.
+    """
+    state = await fetch_migration_state(clusters.admin, plan, topic)
+    if state is not MigrationState.SWITCHED or not await was_opened_by_hand(clusters, topic):
+        return []
+    left = []
+    for group in plan.groups:
+        on_source = await committed_offsets(clusters.source, group)
+        missing = on_source.keys() - await target_offsets(clusters.admin, group)
+        if any(name == topic.name for name, _ in missing):
+            left.append(f"group {group} has offsets of {topic.name} only in Kafka: run `cutover`")
+    return left

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 from streambus_client import TopicPartition
 from streambus_client.errors import ClientError
+from streambus_migrate.checking.stranded import find_divergences
 from streambus_migrate.comparison import (
     ComparableBatch,
     Comparison,
@@ -104,11 +105,17 @@ async def verify_topic(
         blocker = blocker or state.blocker
     results = [PartitionResult(*where, error=blocker) for where in topic.topic_partitions]
     left = (result for result in results if not result.error)
+    diverged = {}
+    if state is MigrationState.SWITCHED:
+        diverged = {each.tp.partition: each for each in await find_divergences(clusters, topic)}
 
     async def work(channel: str) -> None:
         for result in left:
             try:
                 await _find_common_range(clusters, result, state)
+                if found := diverged.get(result.partition):
+                    result.stop = max(result.start, min(result.stop, found.start))
+                    result.error = str(found) if found.stranded else ""
                 await _compare(clusters, result, channel, compacts=topic.is_compacted)
             except (SourceError, ClientError, ProtocolError) as error:
                 result.error = str(error)

@@ -300,6 +300,12 @@ def copy(
     rate: Annotated[
         str, typer.Option(metavar="BYTES", help="Read limit per second, such as 20MB.")
     ] = "",
+    stranded: Annotated[
+        bool,
+        typer.Option(
+            "--stranded", help="Only append records that reached Kafka after the cutover."
+        ),
+    ] = False,
 ) -> None:
     """Copy records, and follow the source until interrupted.
 
@@ -308,6 +314,7 @@ def copy(
     """
 
     async def work() -> int:
+        from streambus_migrate.checking.stranded import describe_stranded
         from streambus_migrate.clusters import open_clusters
         from streambus_migrate.copying.copier import Copier
         from streambus_migrate.copying.report import Reporter, parse_bytes
@@ -324,9 +331,34 @@ def copy(
             )
             async with Reporter(copier, print_message):
                 await copier.run(until_caught_up=until_caught_up)
-        return EXIT_PARTIAL if copier.stopped else 0
+            left = await describe_stranded(clusters, copier.switched)
+        for line in left:
+            print_message(line)
+        return EXIT_PARTIAL if copier.stopped else EXIT_CHECK_FAILED if left else 0
 
-    run(work())
+    run(_copy_stranded(plan_file, only or []) if stranded else work())
+
+
+async def _copy_stranded(plan_file: str, names: list[str]) -> int:
+    from streambus_migrate.checking.stranded import find_divergences
+    from streambus_migrate.clusters import open_clusters
+    from streambus_migrate.copying.stranded import copy_stranded
+    from streambus_migrate.plan import read_plan
+    from streambus_migrate.target import MigrationState, fetch_migration_state
+
+    migration, complete = read_plan(plan_file), []
+    async with open_clusters(migration) as clusters:
+        for topic in migration.select_topics(names):
+            state = await fetch_migration_state(clusters.admin, migration, topic)
+            if state is MigrationState.SWITCHED:
+                complete += [
+                    await copy_stranded(clusters, each, print_message)
+                    for each in await find_divergences(clusters, topic)
+                    if each.stranded
+                ]
+    if not complete:
+        print_message("no record is stranded in Kafka")
+    return 0 if all(complete) else EXIT_CHECK_FAILED
 
 
 def verify(
@@ -345,13 +377,14 @@ def verify(
 ) -> None:
     """Compare copied records and group offsets with the source.
 
-    Exits with 8 if a record differs. A lagging copy is compared up to its end offset.
+    Exits with 8 if a record differs, or was left in Kafka after the cutover. A lagging copy is
+    compared up to its end offset.
     """
 
     async def work() -> int:
         from datetime import UTC, datetime
 
-        from streambus_migrate.checking.groups import compare_groups
+        from streambus_migrate.checking.groups import compare_groups, describe_groups_left
         from streambus_migrate.checking.report import make_report
         from streambus_migrate.checking.verifier import verify_topic
         from streambus_migrate.clusters import open_clusters
@@ -360,9 +393,10 @@ def verify(
         migration = read_plan(plan_file)
         chosen_topics = migration.select_topics(only or [])
         async with open_clusters(migration) as clusters:
-            results = []
+            results, left = [], []
             for topic in chosen_topics:
                 results += await verify_topic(clusters, migration, topic)
+                left += await describe_groups_left(clusters, migration, topic)
             names = {topic.name for topic in chosen_topics}
             groups = await compare_groups(clusters.source, clusters.admin, migration, names)
         now = datetime.now(UTC).isoformat(timespec="seconds")
@@ -382,6 +416,8 @@ def verify(
         for group in groups:
             if not group["holds"]:
                 print_message(f"group {group['group']}: {'; '.join(group['behind'][:3])}")
-        return 0 if found["holds"] else EXIT_CHECK_FAILED
+        for line in left:
+            print_message(line)
+        return 0 if found["holds"] and not left else EXIT_CHECK_FAILED
 
     run(work())

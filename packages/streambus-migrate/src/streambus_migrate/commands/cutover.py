@@ -13,6 +13,7 @@ import typer
 from streambus_client.inputs import options
 from streambus_migrate.commands.copy import Format, PlanFile, Topics, run, show, show_tables
 from streambus_migrate.commands.terminal import (
+    EXIT_CHECK_FAILED,
     EXIT_PARTIAL,
     EXIT_USAGE,
     OutputFormat,
@@ -50,7 +51,7 @@ def groups(
             for group in only or plan.groups:
                 found = await read_commits(clusters.source, group)
                 commits = {tp: commit for tp, commit in found.items() if tp[0] in names}
-                rows.append(await move_group(clusters, group, commits, print_message))
+                rows.append(await move_group(clusters, plan, group, commits, print_message))
         show(rows, output_format)
         return EXIT_PARTIAL if any(row["outcome"] not in {MOVED, ACTIVE} for row in rows) else 0
 
@@ -64,7 +65,10 @@ def status(
     ] = False,
     output_format: Format = OutputFormat.TABLE,
 ) -> None:
-    """Show the progress of each topic and group."""
+    """Show the progress of each topic and group.
+
+    Exits with 8 if records were left in Kafka after the cutover.
+    """
 
     async def work() -> int:
         from streambus_migrate.clusters import open_clusters
@@ -74,16 +78,14 @@ def status(
         plan = read_plan(plan_file)
         async with open_clusters(plan) as clusters:
             while True:
-                tables = {
-                    "topics": await topic_rows(clusters, plan),
-                    "groups": await group_rows(clusters, plan),
-                }
+                rows, has_stranded = await topic_rows(clusters, plan)
+                tables = {"topics": rows, "groups": await group_rows(clusters, plan)}
                 if live and sys.stdout.isatty():
                     print(_CLEAR, end="")
                 show_tables(tables, output_format)
                 sys.stdout.flush()
                 if not live:
-                    return 0
+                    return EXIT_CHECK_FAILED if has_stranded else 0
                 await asyncio.sleep(_REFRESH_INTERVAL_S)
 
     run(work())
@@ -119,6 +121,7 @@ def cutover(
     """
 
     async def work() -> int:
+        from streambus_migrate.checking.stranded import describe_stranded
         from streambus_migrate.clusters import open_clusters
         from streambus_migrate.plan import read_plan
         from streambus_migrate.switching.cutover import Cutover
@@ -128,13 +131,16 @@ def cutover(
         async with open_clusters(plan) as clusters:
             change = Cutover(clusters, plan, print_message, dry_run=dry_run)
             problems = await change.run(topics, only_groups or (), quiet_s)
+            stranded = await describe_stranded(clusters, change.switched)
+        for line in stranded:
+            print_message(line)
         for problem in problems:
             print_message(f"{problem}; it is not cut over")
         if problems and len(topics) > 1:
             print_message("no topic was switched; --topic selects those that may switch alone")
-        if dry_run and not problems:
+        if dry_run and not (problems or stranded):
             print_message("all checks have passed; nothing was changed")
-        return EXIT_PARTIAL if problems else 0
+        return EXIT_PARTIAL if problems else EXIT_CHECK_FAILED if stranded else 0
 
     run(work())
 

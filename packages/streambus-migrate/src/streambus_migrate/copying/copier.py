@@ -66,6 +66,7 @@ class Copier:
     Attributes:
         partitions: The copy state of each partition, by topic and number.
         stopped: Topics that cannot continue, with the reason.
+        switched: Topics that are left out, because they are cut over.
         copied_bytes: Bytes of records that were written.
         copied_records: The number of records written.
     """
@@ -81,6 +82,7 @@ class Copier:
     ) -> None:
         self.partitions: dict[tuple[str, int], PartitionCopy] = {}
         self.stopped: dict[str, str] = {}
+        self.switched: list[PlannedTopic] = []
         self.copied_bytes = self.copied_records = 0
         self._unreachable_brokers: set[int] = set()
         self._source = clusters.source
@@ -242,6 +244,7 @@ class Copier:
         """Whether a target topic accepts imports; stop copying it if it unexpectedly does not."""
         state = await fetch_migration_state(self._clusters.admin, self._plan, self._topics[name])
         if state is MigrationState.SWITCHED and (name, 0) not in self.partitions:
+            self.switched.append(self._topics[name])
             self._warn(f"{name} is left out: {state.blocker}")
         elif state is not MigrationState.COPYING:
             self.stop(name, state.blocker)

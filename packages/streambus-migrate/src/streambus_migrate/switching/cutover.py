@@ -15,6 +15,7 @@ import functools
 from dataclasses import asdict
 from typing import TYPE_CHECKING
 
+from streambus_migrate.checking.groups import was_opened_by_hand
 from streambus_migrate.checking.verifier import verify_topic
 from streambus_migrate.checkpoints import Checkpoint, partition_key
 from streambus_migrate.copying.copier import Copier
@@ -49,11 +50,16 @@ class Cutover:
         plan: The plan of the migration.
         tell: Called with a message for each step.
         dry_run: Only run the checks; change nothing.
+
+    Attributes:
+        switched: The selected topics that are cut over, by this run or earlier.
     """
 
     def __init__(
         self, clusters: Clusters, plan: Plan, tell: Callable[[str], None], *, dry_run: bool = False
     ) -> None:
+        self.switched: list[PlannedTopic] = []
+        self._opened_by_hand: set[str] = set()
         self._clusters = clusters
         self._plan = plan
         self._notify = functools.cache(tell)  # checks run twice, but report each fact once
@@ -83,6 +89,9 @@ class Cutover:
         for topic in topics:
             if await self._state(topic.name) is MigrationState.SWITCHED:
                 self._notify(f"{topic.name}: is already cut over")
+                self.switched.append(topic)
+                if await was_opened_by_hand(self._clusters, topic):
+                    self._opened_by_hand.add(topic.name)
             else:
                 self._opening.append(topic)
         await report_share_groups(self._clusters.source, self._notify)
@@ -144,7 +153,7 @@ class Cutover:
     async def _read_groups(self) -> None:
         """Record the offsets of the groups that move, and the states of their topics."""
         source, plan = self._clusters.source, self._plan
-        opening = {topic.name for topic in self._opening}
+        opening = {topic.name for topic in self._opening} | self._opened_by_hand
         # ListGroups silently omits unauthorized groups, but a request that names one fails.
         for group in sorted({*await list_groups(source), *plan.groups} - {*plan.groups_staying}):
             commits = await read_commits(source, group)
@@ -237,7 +246,9 @@ class Cutover:
 
     async def _move_groups(self, *, dry_run: bool = False) -> None:
         for group, commits in self._commits.items():
-            row = await move_group(self._clusters, group, commits, self._notify, dry_run=dry_run)
+            row = await move_group(
+                self._clusters, self._plan, group, commits, self._notify, dry_run=dry_run
+            )
             subject, outcome = self._subject(group), row["outcome"]
             if outcome not in {MOVED, ACTIVE}:
                 self._refuse(subject, f"group {group} {outcome}")
@@ -260,5 +271,6 @@ class Cutover:
             return
         for topic in self._opening:
             await clusters.admin.alter_topic(topic.name, config=_WRITABLE)
+            self.switched.append(topic)
         for topic in self._opening:
             self._notify(f"{topic.name}: cut over; start its producers and consumers on the target")

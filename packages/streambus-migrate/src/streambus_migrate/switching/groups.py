@@ -11,13 +11,16 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from streambus_client import TopicPartition
 from streambus_client.errors import GroupNotEmptyError, GroupNotFoundError, NotAllowedError
+from streambus_migrate.checking.stranded import find_divergences
 from streambus_migrate.checkpoints import partition_key
 from streambus_migrate.source.inventory import high_watermarks
+from streambus_migrate.target import MigrationState, fetch_migration_state
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
 
     from streambus_migrate.clusters import Clusters
+    from streambus_migrate.plan import Plan
 
 MOVED, ACTIVE = "moved", "is active here, and further than in the source"
 BEHIND, WAITING = "has members here, and was further in the source: stop them", "waits for the copy"
@@ -95,6 +98,7 @@ def describe_ahead(group: str, place: str, ahead: Sequence[str]) -> str:
 
 async def move_group(
     clusters: Clusters,
+    plan: Plan,
     group: str,
     commits: Mapping[tuple[str, int], tuple[int, str | None]],
     warn: Callable[[str], None] = lambda _: None,
@@ -105,6 +109,7 @@ async def move_group(
 
     Args:
         clusters: Source and target.
+        plan: The plan of the migration.
         group: The group's name.
         commits: The source's offsets of the migrated topics, with their metadata.
         warn: Called if metadata is dropped, or the group stays further on the target.
@@ -117,6 +122,11 @@ async def move_group(
         SourceError, ClientError: One of the clusters does not respond.
     """
     on_source = {tp: offset for tp, (offset, _) in commits.items()}
+    for topic in plan.select_topics([*{name for name, _ in commits}]) if commits else ():
+        if await fetch_migration_state(clusters.admin, plan, topic) is MigrationState.SWITCHED:
+            for diverged in await find_divergences(clusters, topic):
+                if diverged.tp in on_source:  # later offsets hold other records on the target
+                    on_source[diverged.tp] = min(on_source[diverged.tp], diverged.start)
     on_target: dict[tuple[str, int], int] = {}
     has_members = False
     with suppress(GroupNotFoundError):

@@ -7,7 +7,8 @@ from typing import TYPE_CHECKING, Any
 
 from streambus_client import TopicPartition
 from streambus_client.errors import NotAllowedError
-from streambus_migrate.checking.groups import target_offsets
+from streambus_migrate.checking.groups import describe_groups_left, target_offsets
+from streambus_migrate.checking.stranded import describe_stranded
 from streambus_migrate.source.groups import committed_offsets, list_groups
 from streambus_migrate.source.inventory import LATEST, list_offsets
 from streambus_migrate.target import MigrationState, fetch_migration_state
@@ -22,15 +23,15 @@ _NEGATIVE_LAG = {
 }
 
 
-async def topic_rows(clusters: Clusters, plan: Plan) -> list[dict[str, Any]]:
-    """Return each topic's end offsets on both clusters, and the secondary's lag.
+async def topic_rows(clusters: Clusters, plan: Plan) -> tuple[list[dict[str, Any]], bool]:
+    """Return each topic's end offsets and lag, and whether anything was left behind in Kafka.
 
     The source's end and the lag are None for a topic that has changed in Kafka since planning.
 
     Raises:
         SourceError, ClientError: One of the clusters does not respond.
     """
-    source, rows = clusters.source, []
+    source, rows, has_stranded = clusters.source, [], False
     found = await source.topics(topic.name for topic in plan.included_topics)
     for topic in plan.included_topics:
         state = await fetch_migration_state(clusters.admin, plan, topic)
@@ -51,18 +52,24 @@ async def topic_rows(clusters: Clusters, plan: Plan) -> list[dict[str, Any]]:
             if min(lags) < 0:
                 remark = _NEGATIVE_LAG.get(state, "")
             source_end, behind = sum(on_source), sum(max(0, lag) for lag in lags)
-        label = state.value
-        if state is MigrationState.ROLLED_BACK:
-            with suppress(NotAllowedError):  # `status` also serves users who may only monitor
-                if left := await _count_not_copied_back(clusters, topic.name, len(on_target)):
-                    label, behind, remark = "rolling back", left, "`migrate rollback` finishes it"
+        label, stranded = state.value, []
+        with suppress(NotAllowedError):  # `status` also serves users who may only monitor
+            if state is MigrationState.SWITCHED:
+                stranded = await describe_stranded(clusters, [topic])
+                stranded += await describe_groups_left(clusters, plan, topic)
+                remark = next(iter(stranded), topic.describe_change(found.get(topic.name)))
+            elif state is MigrationState.ROLLED_BACK and (
+                left := await _count_not_copied_back(clusters, topic.name, len(on_target))
+            ):
+                label, behind, remark = "rolling back", left, "`migrate rollback` finishes it"
+        has_stranded |= bool(stranded)
         rows.append(
             {
                 "topic": topic.name, "state": label, "source end": source_end,
                 "copy end": sum(on_target), "behind": behind, "remarks": remark,
             }
         )  # fmt: skip
-    return rows
+    return rows, has_stranded
 
 
 async def _count_not_copied_back(clusters: Clusters, topic: str, partition_count: int) -> int:

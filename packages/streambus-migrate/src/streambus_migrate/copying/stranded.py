@@ -1,0 +1,76 @@
+"""Append the records that reached Kafka after the cutover to the target, at new offsets.
+
+Records and progress are written in one transaction, so a repeated command copies no record twice.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from streambus_migrate.checking.stranded import read_source, read_target
+from streambus_migrate.errors import StoppedError
+from streambus_migrate.source.inventory import EARLIEST, list_offsets
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from streambus_migrate.checking.stranded import Divergence
+    from streambus_migrate.clusters import Clusters
+    from streambus_migrate.comparison import Record
+
+
+async def copy_stranded(clusters: Clusters, found: Divergence, tell: Callable[[str], None]) -> bool:
+    """Bring one partition's stranded records over; return False if Kafka had deleted some.
+
+    In a compacted topic, a record is left out if the target has a newer one with its key.
+
+    Raises:
+        StoppedError: Another command is copying the same records.
+        SourceError, ClientError: One of the clusters does not respond.
+    """
+    tp, done = found.tp, found.stranded.start
+    first = max(done, (await list_offsets(clusters.source, [tp], EARLIEST))[tp])
+    if first > done:
+        tell(f"{tp}: Kafka has already deleted offsets {done} to {first - 1}")
+        await _append(clusters, found, [], range(done, first))
+    newest_ms = await _read_key_times(clusters, found)
+    offsets, done, copied, skipped = range(first, found.stranded.stop), first, 0, 0
+    async for records, reached in read_source(clusters, tp, offsets, found.producer_id):
+        kept = [each for each in records if each.timestamp_ms >= newest_ms.get(each.key, -1)]
+        await _append(clusters, found, kept, range(done, reached))
+        done, copied, skipped = reached, copied + len(kept), skipped + len(records) - len(kept)
+    tell(f"{tp}: {copied:,} stranded records copied")
+    if skipped:
+        tell(f"{tp}: {skipped:,} left out, because the target has newer values for their keys")
+    return first == found.stranded.start
+
+
+async def _read_key_times(clusters: Clusters, found: Divergence) -> dict[bytes | None, int]:
+    """Return when each key of a compacted partition was last written since the cutover."""
+    tp = found.tp
+    if "compact" not in (await clusters.admin.describe_topic(tp.topic)).config["cleanup_policy"]:
+        return {}
+    log = await clusters.importer.position(tp)
+    offsets = range(max(found.cut, log.log_start_offset), log.next_offset)
+    return {each.key: each.timestamp_ms async for each in read_target(clusters, tp, offsets)}
+
+
+async def _append(
+    clusters: Clusters, found: Divergence, records: list[Record], offsets: range
+) -> None:
+    checkpoints, tp = clusters.checkpoints, found.tp
+    progress = {"start": found.start, "copied_to": offsets.stop}
+    async with checkpoints.transaction(found.key, progress) as transaction:
+        for record in records:
+            flat = record.headers or ()
+            await transaction.send(
+                tp.topic,
+                record.value,
+                key=record.key,
+                partition=tp.partition,
+                headers=list(zip(flat[::2], flat[1::2], strict=True)),
+                timestamp_ms=record.timestamp_ms if record.timestamp_ms >= 0 else None,
+            )
+        await checkpoints.refresh()
+        if (stored := checkpoints.get(found.key)) and stored["copied_to"] != offsets.start:
+            raise StoppedError(tp.topic, "another command has copied these records: repeat this")
