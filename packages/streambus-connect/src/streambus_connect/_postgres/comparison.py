@@ -107,8 +107,8 @@ class ComparedSource(PostgresSource):
 
     def waiting_of(self, name: str) -> Finding | None:
         """The columns of a table that wait for a decision, as of the last ``tables``."""
-        table = self._publication.tables.get(name)
-        return table and waiting_finding(self.settings, self._publication.exclusions, table)
+        table, exclusions = self._publication.tables.get(name), self._publication.exclusions
+        return waiting_finding(self.settings, exclusions, table) if table else None
 
     def rows(self, source: SourceTable) -> Iterator[list[Row]]:
         """Yield chunks of decoded rows. A row lacks the values that no record could hold."""
