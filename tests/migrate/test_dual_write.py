@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import signal
 import struct
@@ -11,8 +12,12 @@ import pytest
 
 from streambus_broker.embedded import EmbeddedBroker
 from streambus_client import Admin, Consumer
+from streambus_migrate.clusters import open_clusters
 from streambus_migrate.dual_write import dual_write
 from streambus_migrate.errors import StoppedError
+from streambus_migrate.plan import read_plan
+from streambus_migrate.switching.reverse_copy import WriterFencedError
+from streambus_migrate.switching.rollback import open_reverse_copies
 from streambus_protocol import ProducerStamp, kafka
 from streambus_protocol.kafka.messages.fetch import FetchRequest
 from streambus_protocol.kafka.messages.find_coordinator import FindCoordinatorRequest
@@ -232,3 +237,39 @@ def test_producers_continue_while_secondary_is_down(tmp_path: Path, away: str) -
             follows.start()
             there = read(follows.address, 20)
         assert there == read(decides.address, 20)
+
+
+def test_one_of_two_proxies_copies_back_and_the_other_takes_over(source, target, planned):
+    planned.run("cutover", "--quiet", "0")
+    with dual_write(str(planned.plan), target.address) as first, KafkaClient(first) as one:
+        fill(one, "t", 0, b"first")
+        read(source.address, 1)
+        with dual_write(str(planned.plan), target.address) as second, KafkaClient(second) as other:
+            for number in range(20):
+                fill(one if number % 3 else other, "t", number % 2, b"%d" % number)
+            read(source.address, 21)
+        fill(one, "t", 0, b"last")
+        assert read(source.address, 22) == read(target.address, 22)
+    planned.run("rollback")
+
+
+def test_paused_writer_neither_sends_nor_undoes_its_successors_progress(source, target, planned):
+    planned.run("cutover", "--quiet", "0")
+    with KafkaClient(target.address) as client:
+        fill(client, "t", 0, b"0", b"1")
+    plan = read_plan(str(planned.plan))
+
+    async def scenario():
+        async with open_clusters(plan) as one, open_clusters(plan) as other:
+            former = await one.checkpoints.claim("t")
+            paused, _ = await open_reverse_copies(one, *plan.included_topics)
+            epoch = await other.checkpoints.claim("t")
+            successor, _ = await open_reverse_copies(other, *plan.included_topics)
+            assert await successor.copy_back(epoch) == 2
+            with pytest.raises(WriterFencedError):
+                await paused.copy_back(former)
+
+    asyncio.run(scenario())
+    planned.run("rollback")
+    with Admin(source.address) as admin:
+        assert admin.offsets("t")[0].latest == 2

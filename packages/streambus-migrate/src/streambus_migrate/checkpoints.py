@@ -174,12 +174,44 @@ class Checkpoints:
     async def load(self, topic_id: bytes, partition: int) -> Checkpoint | None:
         """Return the newest checkpoint of a partition; None if it was never cut over."""
         await self.refresh()
-        value = self.get(partition_key(topic_id, partition))
-        return None if value is None else Checkpoint(**value)
+        members = self.members(partition_key(topic_id, partition)).items()
+        return newest_checkpoint({int(at or -1): Checkpoint(**each.value) for at, each in members})
 
-    async def save(self, topic_id: bytes, partition: int, checkpoint: Checkpoint) -> None:
-        """Write a checkpoint; it is on the target's disks when this returns."""
-        await self.put({partition_key(topic_id, partition): asdict(checkpoint)})
+    async def claim(self, topic: str) -> int:
+        """Become the only process that copies a topic back to Kafka; return the writer's epoch."""
+        epoch = await self.put({f"writer/{topic}": True})
+        await self.refresh(epoch + 1)
+        return epoch
+
+    def is_writer(self, topic: str, epoch: int) -> bool:
+        """Whether no other process has claimed a topic since, as of the last `refresh`."""
+        return any(each.offset == epoch for each in self.members(f"writer/{topic}").values())
+
+    async def save(
+        self, topic_id: bytes, partition: int, checkpoint: Checkpoint, epoch: int
+    ) -> None:
+        """Write a checkpoint durably, and read all earlier claims.
+
+        Each writer has its own key, so a fenced writer cannot overwrite its successor's progress.
+        The key without an epoch is the one that earlier releases read.
+        """
+        key, value = partition_key(topic_id, partition), asdict(checkpoint)
+        former = {f"{key}#{at}": None for at in self.members(key) if at and int(at) < epoch}
+        await self.refresh(await self.put({f"{key}#{epoch}": value, key: value, **former}) + 1)
+
+
+def newest_checkpoint(by_epoch: Mapping[int, Checkpoint]) -> Checkpoint | None:
+    """Choose the checkpoint with the most progress; a tie goes to the latest writer. Pure."""
+    return max(
+        (by_epoch[epoch] for epoch in sorted(by_epoch, reverse=True)),
+        key=lambda each: (each.cut, each.source_end, each.sent_count > 0),
+        default=None,
+    )
+
+
+def stranded_key(topic_id: bytes, partition: int) -> str:
+    """Return the key that has a value once `copy --stranded` has written to a partition."""
+    return f"stranded/{partition_key(topic_id, partition)}"
 
 
 def partition_key(topic_id: bytes, partition: int) -> str:

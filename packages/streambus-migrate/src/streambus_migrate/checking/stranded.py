@@ -10,7 +10,7 @@ from contextlib import aclosing
 from typing import TYPE_CHECKING, NamedTuple
 
 from streambus_client import TopicPartition
-from streambus_migrate.checkpoints import partition_key
+from streambus_migrate.checkpoints import stranded_key
 from streambus_migrate.comparison import Record, records_of
 from streambus_migrate.source.fetcher import fetch_committed
 from streambus_migrate.source.inventory import EARLIEST, LATEST, list_offsets
@@ -82,7 +82,7 @@ async def _examine(clusters: Clusters, tp: TopicPartition, in_kafka: range) -> D
     checkpoint = await clusters.checkpoints.load(log.topic_id, tp.partition)
     if checkpoint and in_kafka.stop <= checkpoint.source_end:
         return None
-    key = f"stranded/{partition_key(log.topic_id, tp.partition)}"
+    key = stranded_key(log.topic_id, tp.partition)
     imported_end = await _find_imported_end(
         clusters, tp, log, checkpoint.position if checkpoint else 0
     )

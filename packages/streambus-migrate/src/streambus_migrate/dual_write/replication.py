@@ -2,6 +2,8 @@
 
 If Kafka is the primary, records are copied as in `copy`; otherwise they are copied back as in
 `rollback`. Both directions resume after any crash.
+
+Of several proxies, the newest copies a topic back. The others take over if it makes no progress.
 """
 
 from __future__ import annotations
@@ -9,10 +11,14 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING, Any
 
+from streambus_client import TopicPartition
 from streambus_client.errors import ClientError
+from streambus_migrate.checkpoints import Checkpoint
 from streambus_migrate.copying.copier import Copier
 from streambus_migrate.errors import SourceError, StoppedError
+from streambus_migrate.switching.reverse_copy import WriterFencedError
 from streambus_migrate.switching.rollback import open_reverse_copies
+from streambus_migrate.target import MigrationState, fetch_migration_state
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine
@@ -22,6 +28,7 @@ if TYPE_CHECKING:
     from streambus_migrate.switching.reverse_copy import ReverseCopy
 
 _POLL_INTERVAL_S, _RETRY_S = 1.0, 5.0
+_TAKEOVER_S = 3.0
 
 
 class Replicator:
@@ -89,23 +96,51 @@ class Replicator:
 
         After an error, copying resumes from the checkpoints, because a response may have been lost.
         """
+        clusters, epoch = self._clusters, None
         try:
             while True:
                 try:
-                    copies = await open_reverse_copies(self._clusters, topic)
-                    await run_concurrently(*map(self._copy_partition_back, copies))
+                    if epoch is not None and not clusters.checkpoints.is_writer(topic.name, epoch):
+                        await self._wait_for_stall(topic.name)
+                        epoch = None
+                    if epoch is None:
+                        state = await fetch_migration_state(clusters.admin, self._plan, topic)
+                        if state is not MigrationState.SWITCHED:  # a rollback is the writer
+                            return
+                        epoch = await clusters.checkpoints.claim(topic.name)
+                    copies = await open_reverse_copies(clusters, topic)
+                    await run_concurrently(
+                        *(self._copy_partition_back(each, epoch) for each in copies)
+                    )
+                except WriterFencedError:
+                    self._notify(f"{topic.name}: another process copies it back to Kafka")
                 except (SourceError, ClientError) as error:
                     await self._back_off(error)
         except StoppedError as error:
             self.stopped[topic.name] = error.reason
             self._notify(f"{topic.name}: replication to Kafka has stopped: {error.reason}")
 
-    async def _copy_partition_back(self, copy: ReverseCopy) -> None:
+    async def _wait_for_stall(self, topic: str) -> None:
+        """Wait until a partition has records to copy back, and its checkpoint does not advance."""
+        clusters, before = self._clusters, set[tuple[int, Checkpoint | None]]()
+        while True:
+            topic_id = (await clusters.importer.position(TopicPartition(topic, 0))).topic_id
+            behind = set()
+            for number, offsets in enumerate(await clusters.admin.offsets(topic)):
+                checkpoint = await clusters.checkpoints.load(topic_id, number)
+                if offsets.latest > (checkpoint.position if checkpoint else 0):
+                    behind.add((number, checkpoint))
+            if behind & before:
+                return
+            before = behind
+            await asyncio.sleep(_TAKEOVER_S)
+
+    async def _copy_partition_back(self, copy: ReverseCopy, epoch: int) -> None:
         tp = copy.tp
         written = self._written[tp.topic, tp.partition] = asyncio.Event()
         while True:
             written.clear()
-            if not await copy.copy_back():  # other producers do not set the event
+            if not await copy.copy_back(epoch):  # other producers do not set the event
                 await _wait(written, _POLL_INTERVAL_S)
 
 

@@ -2,6 +2,9 @@
 
 Each batch is recorded as pending in the checkpoint, and then sent. Its sequence number derives from
 its Kafka offset, so Kafka drops duplicates even after this process is killed.
+
+The process that claimed a topic last is its only writer. A writer checks its claim after recording
+a batch and before sending it. Its successor therefore knows every batch that may still arrive.
 """
 
 from __future__ import annotations
@@ -13,11 +16,11 @@ from typing import TYPE_CHECKING, Self
 import msgpack
 from xxhash import xxh3_128_hexdigest
 
-from streambus_migrate.checkpoints import Checkpoint
+from streambus_migrate.checkpoints import Checkpoint, stranded_key
 from streambus_migrate.comparison import Record, records_of
 from streambus_migrate.errors import SourceRefusalError, StoppedError
 from streambus_migrate.source.fetcher import fetch_committed
-from streambus_migrate.source.inventory import EARLIEST, list_offsets
+from streambus_migrate.source.inventory import EARLIEST, high_watermarks, list_offsets
 from streambus_migrate.source.producer import new_producer_id, produce
 from streambus_migrate.target import read_batches
 from streambus_protocol import ProducerStamp, decode_columns, iterate_batches, kafka
@@ -44,6 +47,10 @@ _RECORD_ERRORS: dict[int, str] = {
 """Errors that a single record can cause, each with its explanation."""
 
 
+class WriterFencedError(StoppedError):
+    """Another process has taken over a topic's reverse copy."""
+
+
 class ReverseCopy:
     """Copies one partition's new records from StreamBus back to Kafka; create it with `open`.
 
@@ -58,6 +65,7 @@ class ReverseCopy:
     ) -> None:
         self._clusters = clusters
         self._saved = checkpoint
+        self._epoch = -1
         self.tp = tp
         self.log = log
         self.checkpoint = checkpoint
@@ -84,7 +92,8 @@ class ReverseCopy:
         if found.sent_count and source_end > found.source_end and await copy._is_pending_appended():
             copy.checkpoint = found.after_append()
         expected = copy.checkpoint.source_end
-        if source_end < expected:
+        # Another process may have copied further since ``source_end`` was read.
+        if source_end < expected and (await high_watermarks(clusters.source, [tp]))[tp] < expected:
             problem = f"the source has lost records: it ends at {source_end}, not at {expected}"
             raise await copy._make_stopped_error(problem)
         if source_end > expected and await copy.count_remaining():
@@ -149,17 +158,21 @@ class ReverseCopy:
         """Count the committed records that only the target has. Cost: reads all of them."""
         return sum([len(found) async for found, _, _ in self._read(self.checkpoint.position)])
 
-    async def copy_back(self, *, accept_loss: bool = False) -> int:
+    async def copy_back(self, epoch: int, *, accept_loss: bool = False) -> int:
         """Append the committed records that only the target has; return their number.
 
         Args:
+            epoch: The result of `Checkpoints.claim`, which must precede `open`.
             accept_loss: Skip offsets that the target has deleted, instead of stopping.
 
         Raises:
+            WriterFencedError: Another process has claimed the topic.
             StoppedError: Another producer writes to Kafka, the target has deleted a record that
                 Kafka lacks, or Kafka rejects a record.
             SourceError, ClientError: One of the clusters does not respond; call `open` to resume.
         """
+        self._epoch = epoch
+        self._check_writer()
         self.log = await self._clusters.importer.position(self.tp)
         if self.expired and accept_loss:
             self.checkpoint = replace(self.checkpoint, position=self.expired.stop)
@@ -216,6 +229,8 @@ class ReverseCopy:
             sent_hash=_hash(records),
         )
         await self._save_checkpoint()
+        if self._clusters.checkpoints.get(stranded_key(self.log.topic_id, self.tp.partition)):
+            raise await self._make_stopped_error("`copy --stranded` has changed the record order")
         producer = ProducerStamp(
             producer_id, 0, (before.source_end - before.cut) % _SEQUENCE_MODULUS
         )
@@ -240,8 +255,15 @@ class ReverseCopy:
     async def _save_checkpoint(self) -> None:
         if self.checkpoint != self._saved:
             partition = self.tp.partition
-            await self._clusters.checkpoints.save(self.log.topic_id, partition, self.checkpoint)
+            await self._clusters.checkpoints.save(
+                self.log.topic_id, partition, self.checkpoint, self._epoch
+            )
             self._saved = self.checkpoint
+        self._check_writer()
+
+    def _check_writer(self) -> None:
+        if not self._clusters.checkpoints.is_writer(self.tp.topic, self._epoch):
+            raise WriterFencedError(self.tp.topic, "another process copies it back now: retry")
 
     async def _is_pending_appended(self) -> bool:
         """Whether Kafka has appended the batch that the checkpoint records as in flight."""
@@ -250,6 +272,7 @@ class ReverseCopy:
         records = [
             record
             for batch in found.batches
+            if kafka.read_record_batch_header(batch).producer_id == self.checkpoint.producer_id
             for record in records_of(kafka.decode_record_batch(batch))
         ]
         return _hash(records) == self.checkpoint.sent_hash

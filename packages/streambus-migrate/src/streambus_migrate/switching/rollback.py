@@ -167,8 +167,9 @@ class Rollback:
             await self._close(topic)
         for topic in topics:
             with self.problems.collect():
-                copies = self._copies[topic.name]
-                rows += [await self._roll_back_partition(copy) for copy in copies]
+                epoch = await self._clusters.checkpoints.claim(topic.name)
+                copies = self._copies[topic.name] = await open_reverse_copies(self._clusters, topic)
+                rows += [await self._roll_back_partition(copy, epoch) for copy in copies]
                 if await self._logs_match(topic, copies):  # copying from Kafka may resume
                     config = {"imported_from": self._plan.provenance(topic)}
                     await self._clusters.admin.alter_topic(topic.name, config=config)
@@ -184,9 +185,9 @@ class Rollback:
                 return False
         return True
 
-    async def _roll_back_partition(self, copy: ReverseCopy) -> dict[str, Any]:
+    async def _roll_back_partition(self, copy: ReverseCopy, epoch: int) -> dict[str, Any]:
         await self._fence(copy.tp)
-        copied = await copy.copy_back(accept_loss=self._accept_loss)
+        copied = await copy.copy_back(epoch, accept_loss=self._accept_loss)
         if copy.checkpoint.position < copy.log.next_offset:
             raise StoppedError(
                 copy.tp.topic,
