@@ -6,6 +6,7 @@ import shutil
 
 import pytest
 
+from streambus_client import TopicPartition
 from tests.connect.commands import connect
 from tests.connect.lake.lakes import delta_rows
 from tests.support.waiting import wait_until
@@ -111,3 +112,26 @@ def test_row_without_its_toast_value_is_reported_until_it_arrives(pipeline, requ
     for number, is_stale in ((2, True), (3, False)):
         send(pipeline, "t", "r", number)
         assert bool(run(pipeline, file, 1)) == is_stale
+
+
+def test_commit_marker_of_an_unknown_source_is_no_compacted_value(pipeline, target, sql):
+    config = {"cleanup_policy": "compact", "min_compaction_lag_ms": 3_600_000}
+    pipeline.admin.create_topic("t", partitions=1, config=config)
+    for op, big in (("c", "x"), ("u", TOAST)):
+        value = json.dumps({"op": op, "after": {"id": 1, "big": big}}).encode()
+        with pipeline.producer.transaction() as transaction:
+            transaction.send("t", value, key=b'{"id":1}')
+    assert [each.offset for each in pipeline.records("t", 2)] == [0, 2]
+    assert (run(pipeline, sql, 2), target.rows()) == ((), [(1, "x")])
+
+
+def test_single_record_that_compaction_has_removed_is_reported(pipeline, sql):
+    config = {"cleanup_policy": "compact", "max_compaction_lag_ms": 100}
+    pipeline.admin.create_topic("t", partitions=1, config=config)
+    send(pipeline, "t", "c", 1)
+    run(pipeline, sql, 1)
+    for big in ("new", TOAST):
+        send(pipeline, "t", "u", 1, big=big)
+    where = TopicPartition("t", 0)
+    wait_until(lambda: pipeline.admin.compaction_offsets([where])[where] >= 3, timeout_s=90)
+    assert [each.reason for each in run(pipeline, sql, 1)] == ["compacted"]

@@ -3,7 +3,8 @@
 An update that omits an unchanged value replaces the record that had the value. Compaction leaves a
 gap in the offsets, and the replacing record lies between that gap and the partition's present end.
 An aborted transaction looks the same. A commit marker does not: it takes one offset, between
-records that the source has read at different times.
+records that the source has read at different times. Beyond the compacted part of a partition, every
+gap of one offset counts as a commit marker.
 
 A gap can have held the last tombstone of a key only below the offset up to which the leader has let
 tombstones expire. Compaction keeps the last batch, so records follow each gap.
@@ -90,13 +91,22 @@ class CompactionCheck:
             self._coverage.store({where: replace(entry, missed="tombstones")})
             return
         is_incomplete = has_gap(batch, expected, read_time, has_commits=has_commits)
-        if is_incomplete and is_compacted(self._admin, batch.topic):
+        if is_incomplete and self._may_be_compaction(batch, expected):
             if (offsets := available_offsets(self._admin, batch.topic)[where]) is None:
                 raise OutageError(f"{where} is unavailable")
             entry = replace(entry, compacted_until=offsets.stop)
         if batch.offsets[0] < entry.compacted_until and self._may_omit_values(batch):
             entry = replace(entry, missed="compacted")
         self._coverage.store({where: entry})
+
+    def _may_be_compaction(self, batch: RecordColumns, expected: int) -> bool:
+        """Wider gaps always count, since a running compaction has not reported its range yet."""
+        where = TopicPartition(batch.topic, batch.partition)
+        return bool(is_compacted(self._admin, batch.topic)) and (
+            first_gap(batch, expected, 0, 2) is not None
+            or (first_gap(batch, expected, 0, 1) or 0)
+            < self._admin.compaction_offsets([where])[where]
+        )
 
     def _may_omit_values(self, batch: RecordColumns) -> bool:
         with suppress(InvalidRecordError):

@@ -107,7 +107,9 @@ class Replacement:
             if facts.row_count:
                 destination.write([], positions)  # only stored positions fence a former owner
                 missed = yield from self._remove(history)
-        has_doubt = is_moved or any(x.missed not in (None, "others") for x in entries.values())
+        has_doubt = is_moved or any(
+            x.keeps_rows or x.missed not in (None, "others") for x in entries.values()
+        )
         has_expired = any(each.start > firsts.get(where, 0) for where, each in retained.items())
         if missed and (
             has_doubt or has_expired or is_compacted(self._task.admin, marker.topic) is not False
