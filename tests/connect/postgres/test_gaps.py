@@ -146,6 +146,15 @@ def test_restored_disk_image_and_invalidated_slot_are_gaps(own):
     assert_gap(shop, "invalidated")
 
 
+def test_crash_that_moves_the_slot_back_is_no_restore(own):
+    server, shop = own
+    shop.sql("insert into t values (1)", "insert into t values (2), (3)")
+    assert ids(shop.open().take(2)) == [1, 2]
+    server.stop("immediate")
+    server.start()
+    assert (ids(shop.open().drain()), shop.states()) == ([3], [])
+
+
 def test_hidden_change_is_no_restore_if_its_table_awaits_a_copy(shop, monkeypatch):
     """The position passes a change without reading it, as it can on 16.8."""
     shop.sql(TABLE)

@@ -6,6 +6,7 @@ from importlib import import_module
 import psycopg
 import pytest
 
+from streambus_connect._config.file import read_sections
 from streambus_connect._failure_points import intercepted
 from streambus_connect.errors import OutageError
 from tests.connect import commands
@@ -215,3 +216,33 @@ def test_ordinary_role_copies_all_types_after_the_remedies_of_check(followed, po
     )
     sink.wait_for_records(1)
     assert target.execute("select t::text from copy.t") == followed.sql("select t::text from t")
+
+
+@pytest.mark.parametrize(
+    ("source", "follows", "expected"),
+    [("", "true", True), ("", "false", None), ("snapshot_on_change = false", "true", False)],
+)
+def test_following_sink_turns_on_the_snapshots_that_it_needs(tmp_path, source, follows, expected):
+    file = tmp_path / "connect.toml"
+    file.write_text(
+        f"[sinks.b]\nfollow_migrations = {follows}\n[sources.a]\ntype = 'postgres'\n{source}"
+    )
+    assert read_sections(file, ["a"])[0].table.get("snapshot_on_change") is expected
+
+
+def test_constant_defaults_reach_the_copy_without_a_snapshot(followed):
+    followed.settings["shop"]["snapshot_on_change"] = False
+    followed.sql("create table t (id int primary key) partition by range (id)")
+    followed.sql("create table p partition of t default; insert into t values (1)")
+    followed.settle("t")
+    followed.stop("copy")
+    followed.sql("insert into t values (2)")
+    followed.sql(
+        r"alter table t add a text not null default 'it''s \ 5%', add b int[] default '{1,2}',"
+        " add c timestamptz default now(), add d text default ''"
+    )
+    followed.sql("alter table t alter a drop default; insert into t values (3, 'x', null)")
+    followed.pipeline.records("shop.public.t", 3)
+    followed.start("copy")
+    followed.running["copy"].wait(lambda: not list(followed.differences(["t"])))
+    assert len(followed.pipeline.records("shop.public.t")) == 3

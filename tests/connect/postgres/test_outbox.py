@@ -105,6 +105,25 @@ def test_restored_position_whose_backlog_has_left_the_slot_can_be_reset(shop):
     assert {1, 2} <= set(numbers(shop.reset("snapshot").open().drain()))
 
 
+def test_hidden_events_of_a_new_outbox_are_no_restore(shop, monkeypatch):
+    """The position passes the events without reading them, as it can on 16.8."""
+    monkeypatch.setattr(slot, "FIXED_MINOR_VERSIONS", dict.fromkeys(range(99), 99))
+    shop.sql(BOX.format("box2", "serial"), emit(1, 1, "box2"))
+    with shop.connect() as slow:
+        slow.execute("select pg_current_xact_id()")  # delays the copy
+        shop.read()
+        shop.stop()
+    shop.sql(emit(2, 3, "box2"), "delete from box2 where payload = '2'")
+    [[end]] = shop.sql("select pg_current_wal_flush_lsn() - '0/0'")
+    shop.position["lsn"] = int(end)
+    assert (numbers(shop.open().drain()), shop.states()) == ([1, 2, 3], [])
+
+
+def test_emptied_or_altered_outbox_is_not_stale(shop):
+    shop.sql(emit(1), "truncate box", "alter table box add n int default 1", emit(2))
+    assert (numbers(shop.drain() + shop.drain()), shop.states()) == ([1, 2], [])
+
+
 def test_new_outbox_does_not_restart_another_tables_copy(shop):
     shop.sql(TABLE, "insert into t values (1), (2), (3)")
     shop.take(2)

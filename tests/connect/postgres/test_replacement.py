@@ -226,6 +226,23 @@ def test_sink_asks_for_a_new_key_only_after_the_snapshot_has_removed_duplicates(
     copies.settle("u")
 
 
+@pytest.mark.parametrize("has_snapshot", [True, False])
+def test_row_without_its_toast_value_is_an_error_only_if_no_snapshot_follows(copies, has_snapshot):
+    del copies.settings["lake"]
+    copies.settings["shop"] |= {"snapshot": False}
+    copies.both(f"{TABLE}; alter table t add n int")
+    copies.sql(f"insert into t values (1, {LARGE})")
+    copies.start()
+    wait_until(lambda: copies.running["shop"].task.has_checkpoint)
+    with psycopg.connect(copies.settings["shop"]["url"]) as slow:
+        slow.execute("select pg_current_xact_id()")  # delays the snapshot
+        if has_snapshot:
+            copies.reset("shop", "--snapshot")
+        copies.sql("update t set n = 1")
+        wait_for(copies, ["copy"], ("shop.public.t", "stale", "values"))
+        copies.running["copy"].wait(lambda: any(copies.remedies()) != has_snapshot)
+
+
 def test_invalid_record_pauses_only_its_table_until_a_snapshot(copies):
     copies.both(f"{TABLE}; create table u (id int primary key)")
     copies.sql(f"insert into t values (1, {LARGE})")

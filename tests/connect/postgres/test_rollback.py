@@ -55,3 +55,29 @@ def test_rollback_and_second_upgrade_repeat_and_reveal_nothing(copies, former, m
         ("public.t", "stale", "key"),
         ("public.t", "withheld", "excluded"),
     ]
+
+
+def test_automatic_snapshot_quietly_keeps_the_rows_that_0_8_0_has_archived(
+    copies, former, monkeypatch
+):
+    copies.sql(
+        "create table t (id int primary key) partition by list (id);"
+        "create table old partition of t for values in (1); create table p partition of t default;"
+        "insert into t values (1), (2); create table copy.t (id int primary key, n int)"
+    )
+    monkeypatch.setenv("PYTHONPATH", str(former))
+    process = copies.pipeline.process(copies.file("shop"))
+    wait_until(lambda: copies.pipeline.records("shop.public.t")[1:], timeout_s=120, pause_s=0.3)
+    copies.sql("drop table old; insert into t values (3)")
+    copies.pipeline.records("shop.public.t", 3)
+    assert process.stop() == 0
+
+    copies.settings["shop"]["snapshot_on_change"] = True
+    copies.start()
+    copies.sql("insert into t values (4)")
+    copies.pipeline.records("shop.public.t", 4)
+    copies.sql("alter table t add n int default 7")
+    for sink in ("copy", "lake"):
+        copies.running[sink].wait_for_records(7)
+        assert {x["id"]: x["n"] for x in copies.rows(sink, "t")} == {1: None, 2: 7, 3: 7, 4: 7}
+        assert not copies.states(sink)

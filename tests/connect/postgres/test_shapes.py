@@ -29,6 +29,8 @@ def test_migration_that_changes_rows_copies_the_table_again(shop):
         "alter table t add d int default 5",
         "alter table t add s serial",
         "alter table t drop d, add d int",
+        "alter table t add e int default 6",
+        "alter table t alter e type int using id",
         "alter table t rename v to w",
         "alter table t alter w type varchar(5) using upper(w)",
         "alter type mood rename value 'sad' to 'blue'",
@@ -59,13 +61,22 @@ def test_column_that_was_filled_under_a_former_name_is_not_taken_for_empty(shop,
 
 
 def test_migration_that_changes_no_row_copies_nothing(shop):
-    shop.sql(PARTITIONED)
+    shop.sql(PARTITIONED, "create table u (id int primary key); insert into u values (1)")
+    shop.sql("alter table t add d int default 5; alter table u add d int default 5")
     shop.open(exclude_columns=("*.pin",)).drain()
     for migration in (
         "alter table t add n int, alter v type text, alter v set default 'x'",
         "alter table t drop n, add pin int default 1; alter type mood add value 'fine'",
         "create table r partition of t for values from (8) to (9); create index on t (v)",
-        "vacuum full p, q",
+        "vacuum full t, u",
+        "alter table u alter d set not null, replica identity full; cluster u using u_pkey",
+        "reindex table concurrently u",
+        "alter table u drop constraint u_pkey, add primary key (id)",
+        "alter table u rename to w; alter table w rename to u",
+        "begin; truncate u; alter table t detach partition p; rollback",
+        "alter publication streambus_shop set table t, u",
+        "create schema other; create table other.s (like t including all)",
+        "alter table t attach partition other.s for values from (9) to (10)",
     ):
         shop.sql(migration)
         assert (shop.open().drain(), shop.states()) == ([], []), migration
@@ -75,10 +86,11 @@ def test_migration_that_changes_no_row_copies_nothing(shop):
     ("table", "migration", "reason"),
     [
         (PARTITIONED, "truncate p; insert into t values (0)", "partition"),
+        (f"{PARTITIONED}; analyze t", "select pg_stat_reset(); truncate p; analyze p", "partition"),
         (PARTITIONED, "drop table p", "detach"),
         (f"{TABLE}; insert into t values (1)", "alter table t alter id type int using -id", "key"),
     ],
-    ids=["truncated", "dropped", "key"],
+    ids=["truncated", "analyzed", "dropped", "key"],
 )
 def test_table_that_a_copy_cannot_repair_is_stale_until_its_remedy(shop, table, migration, reason):
     shop.sql(table)
@@ -99,6 +111,57 @@ def test_table_is_stale_if_a_copy_is_unwanted_or_would_repeat_rows(shop, is_keye
     shop.sql("alter table t add d int default 5")
     assert (shop.open().drain(), shop.states()) == ([], [("public.t", "stale", "alter")])
     assert (shop.reset("accept-gap").open().drain(), shop.states()) == ([], [])
+
+
+@pytest.mark.parametrize("change", ["add d int default 5", "alter v type varchar(5) using 'b'"])
+def test_vacuum_full_does_not_hide_a_migration(shop, change):
+    shop.sql(PARTITIONED)
+    records = shop.open().drain()
+    shop.sql(f"alter table t {change}", "vacuum full t")
+    assert_replays(shop, records + shop.open().drain())
+
+
+def test_position_of_0_8_0_stays_healthy_only_while_it_lacks_nothing_but_defaults(shop):
+    shop.sql(PARTITIONED)
+    shop.open().drain()
+    shop.forget_extension()
+    shop.open().drain()
+    for change, is_error in (
+        ("add d int default 5", False),
+        ("add e int default 5", False),
+        ("add s serial", True),
+        ("add f int default 5", True),
+    ):
+        shop.sql(f"alter table t {change}")
+        assert shop.open().drain() == []
+        assert [(x.reason, x.is_error) for x in shop.context.tables] == [("alter", is_error)]
+    shop.open(snapshot_on_change=True).source.has_markers = True
+    assert_replays(shop, shop.drain())
+    assert not shop.states()
+
+
+@pytest.mark.parametrize(
+    ("forget", "expected"), [("forget_extension", "tu"), ("forget_defaults", "t"), (None, "")]
+)
+def test_only_a_requested_snapshot_removes_rows_of_an_unknown_history(shop, forget, expected):
+    def kept():
+        shop.open(snapshot_on_change=True).source.has_markers = True
+        started, found = set(), set()
+        while len(started) < 2 or shop.position["pending"]:
+            shop.read()
+            started.update(shop.source.snapshot_events().started)
+            found.update(each[-1] for each in shop.source.snapshot_events().kept)
+        return "".join(sorted(found))
+
+    shop.sql(PARTITIONED, "create table u (id int primary key)")
+    shop.open().drain()
+    if forget:
+        getattr(shop, forget)()
+    shop.reset("accept-gap").reset("latest")
+    shop.sql("alter table t add d int default 5; alter table u add d int default 5")
+    assert kept() == expected
+    shop.reset("snapshot")
+    assert kept() == ""
 
 
 def test_migration_during_a_copy_repeats_the_copied_rows(shop):

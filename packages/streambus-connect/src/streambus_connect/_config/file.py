@@ -44,6 +44,14 @@ class Section:
         return contents
 
 
+def _serve_followers(sections: list[Section]) -> None:
+    """``follow_migrations`` needs the snapshots that a position of 0.8.0 omits by default."""
+    if any(each.kind == "sink" and each.table.get("follow_migrations") for each in sections):
+        for each in sections:
+            if (each.kind, each.table.get("type")) == ("source", "postgres"):
+                each.table.setdefault("snapshot_on_change", True)
+
+
 def read_sections(path: str | Path, names: Sequence[str] = ()) -> list[Section]:
     """Read the named connectors of a file, or all of them.
 
@@ -84,4 +92,5 @@ def read_sections(path: str | Path, names: Sequence[str] = ()) -> list[Section]:
     for name in names:
         if name not in sections:
             raise ConfigError(name, f"is not in {path}, which has {', '.join(sections)}")
+    _serve_followers(list(sections.values()))
     return [each for each in sections.values() if not names or each.name in names]

@@ -75,6 +75,11 @@ _LOCKED = """
     WHERE relation = {} AND mode ~ '^(Share|ShareRowExclusive|Exclusive|AccessExclusive)Lock$'
         AND database = (SELECT oid FROM pg_database WHERE datname = current_database())
 """
+_UNUSED = """
+    SET LOCAL lock_timeout = '1s';
+    SELECT reltuples FROM pg_class
+    WHERE oid = {} AND pg_stat_get_tuples_inserted(oid) = 0 AND NOT EXISTS (SELECT FROM {})
+"""
 _OLDER_ROWS = """
     SET LOCAL lock_timeout = '1s';
     SELECT bool_or(age(xmin) NOT BETWEEN 0 AND age('{}'::xid))
@@ -210,6 +215,15 @@ def read_filter(connection: Connection, entry: int | None) -> str:
     if not (found := connection.execute(query.format(entry))):
         raise OutageError("a row filter was changed, so the copy needs a newer snapshot")
     return found[0]
+
+
+def is_unused(connection: Connection, oid: int, table: str, *, is_vacuumed: bool = False) -> bool:
+    """Whether a table is empty, and its statistics know of no insert. TRUNCATE undoes a vacuum."""
+    try:
+        found = connection.execute(_UNUSED.format(oid, table))
+    except OutageError:  # a partition may be locked, and has privileges of its own
+        return False
+    return found == ["0"] if is_vacuumed else bool(found)
 
 
 def has_older_rows(connection: Connection, table: str, xid: int) -> bool:

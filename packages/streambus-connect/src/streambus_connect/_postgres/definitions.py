@@ -34,6 +34,11 @@ _COLUMNS = """
             SELECT FROM pg_attrdef d JOIN pg_depend ON (classid, objid) = (d.tableoid, d.oid)
             JOIN pg_sequence ON seqrelid = refobjid WHERE (adrelid, adnum) = (attrelid, attnum)
         ) AS is_serial,
+        (SELECT min(array_to_string(attmissingval, '')) FROM pg_attribute part
+            WHERE atthasmissing AND attname = a.attname AND part.attrelid IN (
+                WITH RECURSIVE tree(oid) AS (SELECT a.attrelid UNION SELECT inhrelid
+                    FROM tree JOIN pg_partitioned_table ON partrelid = tree.oid
+                    JOIN pg_inherits ON inhparent = tree.oid) TABLE tree)) AS default,
         json_build_object(
             'name', typname, 'schema', nspname, 'modifier', modifier, 'is_array', is_array,
             'labels', CASE typtype WHEN 'e' THEN ARRAY(
@@ -55,7 +60,13 @@ class _Column(Struct):
     altered: int
     is_required: bool
     is_serial: bool
+    default: str | None
     type: ColumnType
+
+
+def _is_portable(kind: ColumnType) -> bool:
+    """Whether a value's text means the same in every database."""
+    return kind.schema == "pg_catalog" and not kind.name.startswith(("money", "reg"))
 
 
 def _encoded_types(settings: PostgresSettings) -> tuple[str, ...]:
@@ -77,8 +88,14 @@ class Definitions:
     """
 
     def __init__(
-        self, settings: PostgresSettings, connection: Connection, publication: Publication
+        self,
+        settings: PostgresSettings,
+        connection: Connection,
+        publication: Publication,
+        *,
+        has_defaults: bool,
     ) -> None:
+        self._has_defaults = has_defaults  # otherwise a new snapshot delivers those values
         self._encoded = _encoded_types(settings)
         self._connection, self._publication = connection, publication
         self._shapes: dict[str, object] = {}  # each with the withheld columns
@@ -132,7 +149,8 @@ class Definitions:
             if expression and any(x in expression for x in table.layout.names - shown):
                 expression = "/* withheld */"  # it may reveal how an excluded value was masked
             traits = column.type, column.is_required, column.is_serial, expression
-            columns.append(SourceColumn(field.number, field.name, *traits))
+            default = column.default if self._has_defaults and _is_portable(column.type) else None
+            columns.append(SourceColumn(field.number, field.name, *traits, default=default))
         key = tuple(table.layout.key)
         return (
             TableDefinition(table.oid, tuple(columns), key, encoded=self._encoded)

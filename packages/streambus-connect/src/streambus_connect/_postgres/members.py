@@ -8,12 +8,13 @@ Otherwise it is *stale*: it still streams, but its topic no longer adds up to th
 from __future__ import annotations
 
 import time
+from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
 from msgspec.structs import replace
 
 from streambus_connect._plugin import Context, Finding, TableState
-from streambus_connect._postgres.catalog import has_older_rows, is_locked, read_labels
+from streambus_connect._postgres.catalog import has_older_rows, is_locked, is_unused, read_labels
 from streambus_connect._postgres.checks import slot_findings
 from streambus_connect._postgres.settings import PostgresSettings, matches
 from streambus_connect._postgres.shapes import Drift, Published, has_had
@@ -222,24 +223,34 @@ class Members:
             member = self._position.tables.get(name)
             if not member or member.oid != table.layout.oid or settings.is_outbox(name):
                 continue
+            horizon = self._position.horizon if member.horizon is None else member.horizon
+            member.horizon = horizon if name in self.paused else None
             if name in self.paused:
                 continue
             attached = table.member().attached
-            if set(attached) - set(member.attached):
+            joined = (x for x in table.partitions if x.attached not in (None, *member.attached))
+            if not all(is_unused(self._connection, each.oid, each.sql) for each in joined):
                 member.miss("attach")
             parts = [each.layout for each in table.partitions]
             now = Published(table.layout, parts, self._publication.shown(table), labels)
-            drift = now.drift(member.shape) if member.shape else None
+            is_intact = partial(self._is_intact, member, horizon)
+            drift = now.drift(member.shape, is_intact) if member.shape else None
             member.shape, member.attached = now.shape.pack(), attached
+            member.empty = tuple(each.oid for each in table.partitions if each.may_be_empty)
             if drift:
                 self._on_drift(table, member, drift)
+
+    def _is_intact(self, member: Member, horizon: int, oid: int) -> bool:
+        connection, table = self._connection, self._publication.catalog[oid].sql
+        return has_older_rows(connection, table, horizon) or (
+            oid in member.empty and is_unused(connection, oid, table, is_vacuumed=True)
+        )
 
     def _on_drift(self, table: Table, member: Member, drift: Drift) -> None:
         settings, position, name = self._settings, self._position, table.name
         if drift.has_lost_partition:
             member.miss("detach")
-        replaced = (each for each in table.partitions if each.oid in drift.replaced)
-        if not all(has_older_rows(self._connection, x.sql, position.horizon) for x in replaced):
+        if drift.has_emptied_partition:
             member.miss("partition")
         if drift.has_new_keys:
             member.miss("key")
@@ -251,7 +262,9 @@ class Members:
         if name in position.pending or (is_wanted and table.layout.key and self._can_copy(table)):
             self._copy_again(name, replace(member))
         else:
+            was_sound = member.lacks_defaults or is_repairable
             member.miss("alter")
+            member.lacks_defaults = was_sound and drift.has_only_defaults
 
     def _repair(self) -> None:
         settings = self._settings
@@ -259,7 +272,9 @@ class Members:
             return
         for name, member in self._position.tables.items():
             table = self._publication.tables.get(name)
-            is_due = member.missed in _REPAIRED and not (member.keeps_rows or name in self.paused)
+            only_updates = member.missed == "alter" and table and table.layout.key
+            can_repair = not member.keeps_rows or (member.is_presumed and only_updates)
+            is_due = member.missed in _REPAIRED and can_repair and name not in self.paused
             if not (table and is_due) or self._would_lose_values(table, member):
                 continue
             if not settings.is_outbox(name) and self._can_copy(table):
@@ -293,6 +308,9 @@ class Members:
 
     def states(self) -> Iterator[TableState]:
         """The stale tables, and those of which the source withholds more than the settings say."""
+        is_undecided = (
+            self._settings.snapshot_on_change is None and not self._choices.snapshot_on_change
+        )
         for name, member in self._position.tables.items():
             table, reason = self._publication.tables.get(name), member.missed
             if table and reason and self._settings.is_outbox(name) == (reason == "events"):
@@ -302,6 +320,9 @@ class Members:
                 remedy = " ".join([*filter(None, steps), snapshot_remedy(self._context, [name])])
                 # Detaching is the usual way to expire rows that a lake keeps.
                 is_error = reason not in ("detach", "emptied")
+                if reason == "alter" and is_undecided:
+                    remedy += "; snapshot_on_change = true does that after each such migration"
+                    is_error = not member.lacks_defaults  # 0.8.0 left those to each destination
                 code = "truncate" if reason == "emptied" else reason
                 yield TableState(name, "stale", code, problem.format(name), remedy, is_error)
         for each in self._publication.outermost:

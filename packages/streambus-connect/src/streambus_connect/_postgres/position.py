@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from streambus_connect._postgres.pgoutput import Begin, Change, format_lsn, parse_lsn
 from streambus_connect._postgres.settings import NEWEST, PostgresSettings, Release
+from streambus_connect._postgres.shapes import is_partitioned
 from streambus_connect._rows.tables import snapshot_remedy
 from streambus_connect.errors import FatalError, GapError
 
@@ -85,6 +86,10 @@ class Member(Struct, omit_defaults=True):
         basic_missed: The most similar event that 0.8.0 knows.
         keeps_rows: Whether sinks may keep rows that were truncated or detached. Only a requested
             snapshot removes those.
+        is_presumed: Whether ``keeps_rows`` is set only because its earlier history is unknown.
+        lacks_defaults: Whether it is stale only because of new columns with constant defaults.
+        horizon: While it is paused, the position's ``horizon`` at the time of its shape.
+        empty: The OIDs of its partitions whose statistics showed no row at the time of its shape.
         shape: Its packed `Shape` at the last look at the catalog.
         uncopied: The numbers of the columns that were added without a copy of the table.
     """
@@ -96,6 +101,10 @@ class Member(Struct, omit_defaults=True):
     missed: Missed | None = field(default=None, name="stale")
     basic_missed: _BasicMissed | None = field(default=None, name="missed")
     keeps_rows: bool = False
+    is_presumed: bool = False
+    lacks_defaults: bool = False
+    horizon: int | None = None
+    empty: tuple[int, ...] = ()
     shape: str | None = None
     uncopied: tuple[int, ...] = ()
 
@@ -103,11 +112,13 @@ class Member(Struct, omit_defaults=True):
         """Record an event, unless a more serious one is recorded."""
         self.missed = min(event, self.missed or event, key=get_args(Missed).index)
         self.basic_missed = _basic(self.missed)
-        self.keeps_rows |= event in ("truncate", "emptied", "detach")
+        self.lacks_defaults = False
+        if event in ("truncate", "emptied", "detach"):
+            self.keeps_rows, self.is_presumed = True, False
 
     def without_missed(self) -> Member:
         """A copy that is no longer stale."""
-        return replace(self, missed=None, basic_missed=None)
+        return replace(self, missed=None, basic_missed=None, lacks_defaults=False)
 
     def continues(self, earlier: Member) -> bool:
         """Whether this is the same table, published without interruption."""
@@ -253,6 +264,16 @@ class Position(Struct, kw_only=True):
                     each.miss(each.basic_missed)
         self.extension = 1
 
+    def presume_kept_rows(self) -> None:
+        """Protect the rows that sinks may have kept under 0.8.0, which did not record them.
+
+        Release 0.9.0 did not record its upgrades either, so its partitioned tables count too. A
+        pending snapshot may be a requested one, so sinks report that it has removed nothing.
+        """
+        for name, each in self.tables.items():
+            if not each.keeps_rows and (not each.shape or is_partitioned(each.shape, each.oid)):
+                each.keeps_rows, each.is_presumed = True, name not in self.pending
+
     def pass_restarts(self) -> bool:
         """Apply the restarts that are due, and return whether there were any."""
         count = len(self.restarts)
@@ -294,13 +315,20 @@ class DebeziumOffset(Struct, rename={"xid": "txId", "message": "messageType"}):
         return found
 
 
+def _own_position(stored: Json) -> Position:
+    position = msgspec.convert(stored, Position, str_keys=True)
+    if "defaults" not in stored:
+        position.defaults = "0.9.0" if position.extension else "0.8.0"
+    if "defaults" not in stored or not position.extension:  # an earlier release has stored it
+        position.presume_kept_rows()
+    return position
+
+
 def parse_position(stored: Json) -> Position | DebeziumOffset | None:
     """Validate a checkpoint, or the setting ``initial_position``."""
     try:
         if not isinstance(stored, dict) or "debezium" not in stored:
-            if isinstance(stored, dict):
-                stored = {"defaults": "0.9.0" if stored.get("extension") else "0.8.0"} | stored
-            return None if stored is None else msgspec.convert(stored, Position, str_keys=True)
+            return None if stored is None else _own_position(stored)
         offset = msgspec.convert(stored["debezium"], DebeziumOffset, strict=False)
     except msgspec.ValidationError as error:
         remedy = (
@@ -333,11 +361,8 @@ def with_extension(position: Json, extension: Json) -> Json:
     tables, lineage = dict(position["tables"]), extension["lineage"]
     kept = [x for x, y in extension["tables"].items() if tables.get(x, {}).get("oid") == y["oid"]]
     for name in kept:
-        members = (
-            ("shape", "stale", "keeps_rows")
-            if "missed" in tables[name]
-            else ("shape", "keeps_rows")
-        )
+        members = ["shape", "keeps_rows", "is_presumed"]
+        members += ["stale", "lacks_defaults"] * ("missed" in tables[name])
         tables[name] = tables[name] | {
             x: y for x, y in extension["tables"][name].items() if x in members
         }

@@ -98,7 +98,8 @@ class Reader:
         self._copies: dict[int, set[str]] = {}  # the columns that they have found
         self._topics: dict[str, str] = {}
         self._tables: dict[str, TableId] = {}  # by topic
-        self._definitions = Definitions(settings, connection, publication)
+        copies = settings.snapshot and settings.choices(position.defaults).snapshot_on_change
+        self._definitions = Definitions(settings, connection, publication, has_defaults=not copies)
         self._defined: dict[str, TableDefinition] = {}  # by topic
         self._relations: dict[int, Relation] = {}
         self._unrepeatable: set[int] = set()  # keyless tables and outboxes
@@ -159,8 +160,9 @@ class Reader:
             for names in (self.members.copying(), batch.started, batch.ended, keeping)
         )
         truncated = {self._topics[each] for each in batch.truncated if each in self._topics}
+        presumed = {self._publication.topic(x) for x in keeping if members[x].is_presumed}
         return SnapshotEvents(
-            self._tables, unfinished, started, ended, kept, self._defined, truncated
+            self._tables, unfinished, started, ended, kept, self._defined, truncated, presumed
         )
 
     def _reconcile(self) -> None:

@@ -13,7 +13,7 @@ from msgspec import Struct, field, msgpack
 from xxhash import xxh32_intdigest
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Mapping, Sequence
+    from collections.abc import Callable, Collection, Mapping, Sequence
 
 _INTEGERS = {20, 21, 23}  # the OIDs of bigint, smallint and integer
 
@@ -88,16 +88,18 @@ class Drift(NamedTuple):
 
     Attributes:
         has_new_values: Whether rows may have values that no record contains.
+        has_only_defaults: Whether all those values are the constant defaults of new columns.
         has_new_keys: Whether a row's next record might not replace its earlier ones.
         has_lost_partition: Whether a partition was detached or dropped.
-        replaced: The partitions with new files that no altered column explains.
+        has_emptied_partition: Whether a partition may have been truncated.
         added: The numbers of the columns that the earlier shape lacks.
     """
 
     has_new_values: bool
+    has_only_defaults: bool
     has_new_keys: bool
     has_lost_partition: bool
-    replaced: list[int]
+    has_emptied_partition: bool
     added: tuple[int, ...]
 
 
@@ -117,6 +119,11 @@ def stored_key(packed: str | None, layout: Layout) -> set[str]:
     """The present columns that were in the key of an earlier shape."""
     key = {x[0] for x in msgpack.decode(b64decode(packed), type=Shape).key} if packed else ()
     return {each.name for each in layout.fields if _identity(each) in key}
+
+
+def is_partitioned(packed: str, oid: int) -> bool:
+    """Whether the table of a shape has no file of its own."""
+    return oid not in msgpack.decode(b64decode(packed), type=Shape).files
 
 
 def has_had(packed: str, names: Collection[str]) -> bool:
@@ -155,21 +162,30 @@ class Published:
             names=b"".join(sorted(set(map(_name, self._fields)))),
         )
 
-    def drift(self, packed: str) -> Drift:
-        """Compare the table with an earlier shape, whose names ``shape`` then includes."""
+    def drift(self, packed: str, is_intact: Callable[[int], bool] = lambda _: False) -> Drift:
+        """Compare the table with an earlier shape, whose names ``shape`` then includes.
+
+        Args:
+            packed: The earlier shape.
+            is_intact: Whether the table or partition with an OID has kept its row versions since.
+                VACUUM FULL and CLUSTER keep them; a conversion and TRUNCATE do not.
+        """
         now, then = self.shape, msgpack.decode(b64decode(packed), type=Shape)
         used, now.width = then.used, max(now.width, then.width)
         unseen = set(range(then.width + 1, now.width)) - {x.number for x in self._layout.fields}
         now.names = b"".join(sorted(used.union(map(_name, self._fields))))
         known = {int.from_bytes(then.columns[x : x + 3]) for x in range(0, len(then.columns), 3)}
         replaced = [x for x, file in now.files.items() if then.files.get(x, file) != file]
-        is_converted = bool(replaced) and now.altered != then.altered
+        is_altered = now.altered != then.altered  # any rewrite alters a column with a default
+        suspects = [x for x in replaced if is_altered or x != self._layout.oid]
+        rewritten = {each for each in suspects if not is_intact(each)}
+        is_converted = bool(rewritten) and is_altered
         filled = {x.name for each in self._parts for x in each.fields if x.is_filled}
         added = [each for each in self._fields if _identity(each) not in known]
         has_dropped = bool(unseen or known.difference(map(_identity, self._layout.fields)))
         has_new_column = any(
             each.number <= then.width
-            or each.name in filled
+            or replaced  # the rewrite has hidden whether it had a default
             or each.generated
             or has_dropped  # records may have one name for this column and a dropped one
             or _name(each) in used  # sinks may still have the values of a dropped column
@@ -187,11 +203,13 @@ class Published:
         # Unread changes with a whole old row get the new key, although duplicates of it existed.
         is_rekeyed = bool(now.key) and {each[0] for each in now.key} != former.keys()
         is_explained = is_converted and len(replaced) == len(now.files.keys() & then.files.keys())
+        has_other_values = is_converted or has_new_column or is_relabelled or is_rekeyed
         return Drift(
-            has_new_values=is_converted or has_new_column or is_relabelled or is_rekeyed,
+            has_new_values=has_other_values or any(each.name in filled for each in added),
+            has_only_defaults=not has_other_values,
             has_new_keys=has_new_keys,
             has_lost_partition=not then.files.keys() <= now.files.keys(),
-            replaced=[] if is_explained else [x for x in replaced if x != self._layout.oid],
+            has_emptied_partition=not is_explained and bool(rewritten - {self._layout.oid}),
             added=tuple(each.number for each in added),
         )
 

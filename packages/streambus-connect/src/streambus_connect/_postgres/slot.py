@@ -11,7 +11,13 @@ from psycopg.sql import quote
 
 from streambus_connect._postgres.connection import Connection, identifier
 from streambus_connect._postgres.pgoutput import format_lsn, parse_lsn
-from streambus_connect._postgres.position import DebeziumOffset, History, Position, gap_error
+from streambus_connect._postgres.position import (
+    Backlog,
+    DebeziumOffset,
+    History,
+    Position,
+    gap_error,
+)
 from streambus_connect._postgres.settings import PostgresSettings, default_name
 from streambus_connect._postgres.stream import Stream
 from streambus_connect.errors import ConfigError, FatalError, OutageError
@@ -163,22 +169,26 @@ class Slot:
             return
         lsn, time_us = position.last_commit
         expected, last = position.last_commit if time_us and lsn >= confirmed else None, None
-        hidden = self._uncopied(position) if self.misses_new_tables else set()
+        hidden = self._uncopied(position) if self.misses_new_tables else {}
         with closing(self.stream(publication, lsn)) as stream:
             for begin, _, change in stream.scan(position.lsn + bool(position.changes)):
                 if change.oid in hidden and (begin.lsn, begin.time_us) != expected:
-                    continue  # the former stream may have hidden it, and the copy will contain it
+                    # The former stream may have hidden it. The copy has all but deleted events.
+                    is_kept = any(each.oid == change.oid for each in position.backlogs)
+                    if self._settings.is_outbox(hidden[change.oid]) and not is_kept:
+                        position.backlogs.append(Backlog(change.oid, begin.lsn, 0))
+                    continue
                 last = begin.lsn, begin.time_us
                 if last != expected or begin.lsn == position.lsn:
                     break
         if last != expected:
             raise gap_error("the database was restored to an earlier state", self._context)
 
-    def _uncopied(self, position: Position) -> set[int]:
-        """The tables whose copy has not begun, except outboxes: a copy lacks deleted events."""
+    def _uncopied(self, position: Position) -> dict[int, str]:
+        """The names of the tables whose copy has not begun, by OID."""
         begun = {each.table for each in (position.cursor, position.suspended) if each}
         names = position.tables.keys() & (set(position.pending) - begun)
-        return {position.tables[x].oid for x in names if not self._settings.is_outbox(x)}
+        return {position.tables[x].oid: x for x in names}
 
     def unreadable(self, publication: str, lsn: int) -> list[tuple[int, int]]:
         """The range after an LSN, if any, in which the publication did not exist.

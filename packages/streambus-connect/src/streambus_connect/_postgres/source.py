@@ -61,6 +61,14 @@ def _require(findings: Iterable[Finding]) -> None:
             raise error
 
 
+def _keeping_rows(start: Position, stored: Position | DebeziumOffset | None) -> Position:
+    """A reset that copies nothing must not let a later automatic snapshot remove kept rows."""
+    for name, old in stored.tables.items() if isinstance(stored, Position) else ():
+        if (member := start.tables.get(name)) and name not in start.pending:
+            member.keeps_rows, member.is_presumed = old.keeps_rows, old.is_presumed
+    return start
+
+
 class PostgresSource(TableSource):
     """Reads snapshots and changes through logical replication."""
 
@@ -243,7 +251,7 @@ class PostgresSource(TableSource):
                 )
         if request.action == "latest":
             self._slot.drop()
-            return msgspec.to_builtins(self._start(snapshot=False))
+            return msgspec.to_builtins(_keeping_rows(self._start(snapshot=False), stored))
         is_copy = request.action != "accept-gap" or stored is None
         snapshot = request.action == "snapshot" or (is_copy and self.settings.snapshot)
         start = None
@@ -279,6 +287,8 @@ class PostgresSource(TableSource):
                         now.miss(member.missed)
                     now.shape = member.shape if now.oid == member.oid else None
                     now.keeps_rows = member.keeps_rows or now.oid != member.oid
+                    now.is_presumed = member.is_presumed and now.oid == member.oid
+                    now.horizon = member.horizon
                     start.tables[name] = now
                     continue
             del start.tables[name]
@@ -294,7 +304,7 @@ class PostgresSource(TableSource):
         slot, state = self._slot, self._slot.released()
         if state and state.is_lost:
             slot.drop()
-        start = self._start(snapshot=snapshot)
+        start = _keeping_rows(self._start(snapshot=snapshot), stored)
         if isinstance(stored, Position):
             owed = (x for x in stored.pending if x in start.tables and x not in start.pending)
             start.pending += list(owed)

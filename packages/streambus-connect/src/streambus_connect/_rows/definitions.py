@@ -44,6 +44,7 @@ class SourceColumn(Struct, frozen=True, omit_defaults=True):
         is_required: Whether it is NOT NULL.
         is_serial: Whether a sequence supplies its default.
         expression: The SQL that computes it, if it is generated.
+        default: The text of its value in the rows that are older than it, if no snapshot has that.
     """
 
     number: int
@@ -52,6 +53,7 @@ class SourceColumn(Struct, frozen=True, omit_defaults=True):
     is_required: bool = False
     is_serial: bool = False
     expression: str | None = None
+    default: str | None = None
 
 
 class TableDefinition(Struct, frozen=True, omit_defaults=True):
@@ -99,7 +101,13 @@ class TableDefinition(Struct, frozen=True, omit_defaults=True):
             for each in last.columns
             if (each.number == number if last.oid == self.oid else each.name == name)
         ]
-        columns = tuple(sorted((*self.columns, *kept), key=lambda each: each.number))
+        # A rewrite removes a default from the catalog, but not from the rows.
+        known = {(last.oid, each.number, each.type): each.default for each in last.columns}
+        shown = (
+            replace(x, default=known.get((self.oid, x.number, x.type), x.default))
+            for x in self.columns
+        )
+        columns = tuple(sorted((*shown, *kept), key=lambda each: each.number))
         names = {each.name for each in columns}
         earlier = dict.fromkeys((*last.former, *last.names, *self.former))
         former = [each for each in earlier if each not in names]

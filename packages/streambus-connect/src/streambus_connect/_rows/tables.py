@@ -79,6 +79,7 @@ class SnapshotEvents:
         kept: The started topics whose sinks may keep rows that were truncated or detached.
         definitions: The definition of each topic's table.
         truncated: The started topics whose table was truncated.
+        presumed: Those of ``kept`` for which the source knows of no truncated or detached rows.
     """
 
     tables: Mapping[str, TableId] = field(default_factory=dict)
@@ -88,6 +89,7 @@ class SnapshotEvents:
     kept: Collection[str] = ()
     definitions: Mapping[str, TableDefinition] = field(default_factory=dict)
     truncated: Collection[str] = ()
+    presumed: Collection[str] = ()
 
 
 class TableSource(Source):

@@ -147,6 +147,7 @@ class Coverage:
     Attributes:
         is_durable: False once the sink has lacked the grants to store an entry.
         snapshot_remedy: Tells how to request a topic's snapshot, if that is known.
+        awaits_rows: Tells whether a topic's snapshot may yet deliver its absent rows.
     """
 
     def __init__(self, task: Task, producer: Producer) -> None:
@@ -154,6 +155,7 @@ class Coverage:
         self._topic = checkpoint_topic(task.connector.name)
         self.is_durable = True
         self.snapshot_remedy: Callable[[str], str | None] = lambda _: None
+        self.awaits_rows: Callable[[str], bool] = lambda _: False
         self.entries: dict[TopicPartition, Entry] = {}
 
     def load(self, partitions: Collection[TopicPartition]) -> None:
@@ -172,14 +174,14 @@ class Coverage:
                     raise FatalError(problem, remedy="upgrade, or delete that topic") from error
                 if where.partition == 0:
                     task.context.absent_rows.setdefault(where.topic, entry.absent)
-        self._report()
+        self.report()
 
     def release(self, partitions: Iterable[TopicPartition]) -> None:
         """Leave partitions to another task."""
         for where in partitions:
             if self.entries.pop(where, None) and where.partition == 0:
                 self._task.context.absent_rows.pop(where.topic, None)
-        self._report()
+        self.report()
 
     def store(self, entries: Mapping[TopicPartition, Entry]) -> None:
         """Write those entries that have changed."""
@@ -199,7 +201,7 @@ class Coverage:
             except (NotAllowedError, TopicIsImportingError):
                 self.is_durable = False
         self.entries |= changed
-        self._report()
+        self.report()
 
     def on_written(self, partitions: Collection[TopicPartition]) -> None:
         """Note that the destination has these positions, before the group's offsets follow."""
@@ -265,7 +267,8 @@ class Coverage:
             entries[where] = replace(entry, tombstones_from=first, keeps_rows=False, **changes)
         self.store(entries)
 
-    def _report(self) -> None:
+    def report(self) -> None:
+        """Show what the topics have missed in the task's status."""
         self._task.context.set_tables(dict.fromkeys(self._states()))
 
     def _states(self) -> Iterator[TableState]:
@@ -279,5 +282,6 @@ class Coverage:
                     for each in _MISSED[reason]
                 )
                 code = "truncate" if reason == "kept" else reason
-                is_error = reason not in ("others", "kept")
+                is_awaited = reason == "values" and self.awaits_rows(topic)
+                is_error = reason not in ("others", "kept") and not is_awaited
                 yield TableState(topic, "stale", code, problem, remedy, is_error)

@@ -81,6 +81,7 @@ class Marker(msgspec.Struct, frozen=True, kw_only=True):
             Only sinks that follow migrations remove those. TRUNCATE is such a snapshot of no rows.
         removal_ms: The ``time_ms`` of the last TRUNCATE, or repeated snapshot that removes rows;
             0 if there was none. Release 0.9.0 did not write it.
+        is_presumed: Whether ``keeps_rows`` is only a precaution, which sinks do not report.
         definition: The table's columns and key.
         is_due: Whether a snapshot is scheduled or running, which will have that definition.
         has_moved: Whether the source writes the private topic, and so may leave the shared one.
@@ -95,6 +96,7 @@ class Marker(msgspec.Struct, frozen=True, kw_only=True):
     starts: tuple[int, ...] = ()
     is_repeat: bool = False
     keeps_rows: bool = False
+    is_presumed: bool = False
     removal_ms: int | None = None
     definition: TableDefinition | None = None
     is_due: bool = False
@@ -349,7 +351,10 @@ class MarkerWriter:
             topic, table = self._options.renamed(name), events.tables[name]
             marker = Marker(connector=self._task.connector.name, topic=topic, table=table)
             marker = replace(
-                marker, keeps_rows=name in events.kept, is_due=name in events.unfinished
+                marker,
+                keeps_rows=name in events.kept,
+                is_presumed=name in events.presumed,
+                is_due=name in events.unfinished,
             )
             if name in events.started and is_topic_name(topic):
                 marker = self._started(marker, last := markers.get(name))

@@ -20,6 +20,7 @@ from streambus_connect._runtime.cluster import available_offsets
 from streambus_connect._runtime.compaction import CompactionCheck
 from streambus_connect._runtime.markers import Marker, MarkerReader
 from streambus_connect._runtime.ordered_sink import OrderedAttempt
+from streambus_connect._runtime.progress import group_partitions
 from streambus_connect._runtime.replacement import Replacement, next_step
 from streambus_connect.errors import ConflictError, InvalidRecordError, OutageError
 
@@ -65,6 +66,8 @@ class TableAttempt(OrderedAttempt):
         self._retry_s: dict[str, float] = {}
         self._replacements: dict[str, Generator[None]] = {}
         self._coverage.snapshot_remedy = self._markers.remedy
+        self._coverage.awaits_rows = self._awaits_rows
+        self._unread: dict[str, dict[TopicPartition, int]] = {}  # ends after a finished snapshot
         self._destination.pauses_topics = len(options.topics) > 1 or "*" in options.topics[0]
         self._destination.pauses_topics |= sink.follows_migrations
         self._unwritten: set[str] = set()  # the topics whose next record was refused
@@ -148,8 +151,28 @@ class TableAttempt(OrderedAttempt):
             self._reviewed.pop(topic, None)  # the kept table may be gone by now
             self._empty.pop(topic, None)
         self._review()
+        self._survey_absent_rows()
         if self._sink.follows_migrations:
             self._migrate_empty()
+
+    def _awaits_rows(self, topic: str) -> bool:
+        """A change can precede its row's snapshot record, so the sink first reads the snapshot."""
+        return topic in self._markers.by_topic and self._unread.get(topic) != {}
+
+    def _survey_absent_rows(self) -> None:
+        absent, markers = self._task.context.absent_rows, self._markers.by_topic
+        topics = [x for x, y in markers.items() if absent.get(x) and not any(z.is_due for z in y)]
+        last, self._unread = self._unread, {}
+        group = group_partitions(self._task) if topics else {}
+        for topic in topics:
+            ends = {x: each.latest or 0 for x, each in group.items() if x.topic == topic}
+            self._unread[topic] = {
+                x: end
+                for x, end in last.get(topic, ends).items()
+                if x in group and group[x].lag and (group[x].offset or 0) < end
+            }
+        if self._unread != last:
+            self._coverage.report()
 
     def _flush(self) -> None:
         self._review()
@@ -216,7 +239,8 @@ class TableAttempt(OrderedAttempt):
             seen_ms = max(coverage.entries[each].snapshot_ms for each in positions)
             has_removal = any(each.last_removal_ms > seen_ms for each in markers)
             if marker.keeps_rows and (self._sink.keeps_truncated or not has_removal):
-                coverage.on_rows_kept(positions, marker.time_ms)
+                if has_removal or not marker.is_presumed:
+                    coverage.on_rows_kept(positions, marker.time_ms)
             else:
                 reason: Missed = "truncate" if keeps_rows else "snapshot"
                 coverage.on_snapshot_missed(positions, marker.time_ms, reason)

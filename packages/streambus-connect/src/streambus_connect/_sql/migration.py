@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING
 
 import psycopg
 from msgspec.structs import replace
+from psycopg.sql import quote
 
 from streambus_connect._plugin import Finding
 from streambus_connect._rows.offsets import OFFSETS_COLUMNS
@@ -231,6 +232,8 @@ class Migration:
 
     def _declaration(self, column: SourceColumn) -> str:
         plain = f"{quoted([column.name])} {self._type(column)}"
+        if column.default is not None:  # it stays, for unread records that lack the column
+            return f"{plain} DEFAULT {quote(column.default)}"
         if column.expression and not is_one_expression(column.expression):
             problem = f"the expression of {column.name} in {self._name} is not supported"
             raise self._error(problem, f"add {column.name} to exclude_fields")
@@ -282,6 +285,8 @@ class Migration:
     def _follow_column(self, old: SourceColumn | None, new: SourceColumn) -> None:
         """A type that an operator has chosen stays until the source's type changes."""
         stored, labels = self._table.columns[new.name], new.type.labels
+        if old and old.default is not None and new.default is None:
+            self._alter(f"ALTER {quoted([new.name])} DROP DEFAULT")  # it may not fit a new type
         if not old or replace(old.type, labels=labels) != new.type:
             if (declared := self._type(new)) != stored.declared:
                 self._convert(new, stored.declared, declared)
