@@ -107,7 +107,7 @@ class Copies:
             yield from (
                 (name, each.remedy)
                 for each in status.tables
-                if each.is_error
+                if (each.is_error and each.phase != "withheld")
                 or each.reason == "detach"
                 or (each.phase == "withheld" and ".card" not in each.problem.split()[0])
             )

@@ -131,6 +131,7 @@ class Sequence:
             "tables": [f"public.{each}" for each in self.tables],
             "partitions": self.random.choice([1, 3]),
             "exclude_columns": ["public.secret.card"] * ("secret" in self.tables),
+            "guess_copies": seed % 4 in (1, 2),
             "columns": [
                 "*",
                 *(f"public.secret.{x}" for x in ["v", "w", *(f"c{n}" for n in range(20))]),
@@ -197,6 +198,8 @@ class Sequence:
         )
 
     def copy_excluded_values(self):
+        if not self.copies.settings["shop"]["guess_copies"]:
+            return
         self.count += 1
         statement = "alter table {t} add card{i} text; update {t} set card{i} = s.card,"
         if self.attempt(statement + " n = {t}.n + 1000 from secret s", number=self.count):

@@ -168,6 +168,26 @@ def test_ordinary_changes_beside_an_exclusion_are_published_quietly(shop):
     assert not shop.has_warned("unpublished")
 
 
+def test_maintenance_that_keeps_rows_and_keys_is_quiet(shop):
+    shop.sql(
+        "create table log (id int primary key) partition by range (id);"
+        " create table old partition of log for values from (0) to (9); insert into log values (1)"
+    )
+    shop.open(exclude_tables=("public.vault",)).drain()
+    for each in (
+        "cluster users using users_pkey; cluster old using old_pkey",
+        "reindex table concurrently users",
+        "alter table users drop constraint users_pkey, add primary key (id) include (password)",
+        "alter table users alter password type varchar(99)",
+        "alter table old rename to older; alter table users replica identity full",
+        "create table vault (id int references log); create table next (like log including all);"
+        " alter table log attach partition next for values from (9) to (20)",
+        "alter table users add brief text; alter table users drop brief",
+    ):
+        shop.sql(each)
+        assert (shop.open().drain(), shop.states()) == ([], []), each
+
+
 @pytest.mark.parametrize("guesses", [False, True])
 def test_only_guesses_query_excluded_data(shop, postgres, guesses):
     """The server logs the statements of the source's connections."""
