@@ -268,17 +268,25 @@ async def test_groups_follow_unless_they_read_the_copy(east: Site, west: Site) -
         await east.commit("billing", offset)
         await asyncio.sleep(3)
         assert await west.offset("billing") == offset
+        assert not (await west.admin.link_status(LINK)).warnings
     assert (await west.admin.link_status(LINK)).group_count == 1
     async with AsyncConsumer(west.address, TOPIC, group="billing", random=west.random) as consumer:
         assert [each.value for each in await consumer.poll(timeout=10)] == [b"b", b"c"]
         await consumer.commit()
     await asyncio.sleep(3)
     assert await west.offset("billing") == 3, "an older commit of the source sets nothing back"
+    status = await west.admin.link_status(LINK)
+    assert "[0] to 3 here, but to 1 in the source" in status.warnings[0]
+    assert not status.problems
     async with AsyncConsumer(west.address, TOPIC, group="billing", random=west.random) as consumer:
         await consumer.poll(timeout=1)
         await east.commit("billing", 0)
         await consumer.poll(timeout=3)
         assert await west.offset("billing") == 3
+    await asyncio.sleep(3)
+    assert not (await west.admin.link_status(LINK)).warnings
+    await west.commit("billing", 2)
+    assert "to 2 here, but to 0" in (await west.admin.promote_link(LINK)).warnings[0]
 
 
 @two_sites()

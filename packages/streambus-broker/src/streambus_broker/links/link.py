@@ -37,6 +37,7 @@ if TYPE_CHECKING:
 
     from streambus_broker.controller.link_records import MirrorRecord
     from streambus_broker.links.local import LocalCluster
+    from streambus_protocol import LinkGroupAhead
 
     Work = Callable[[], Coroutine[Any, Any, None]]
 
@@ -56,6 +57,8 @@ class RunningLink:
         conflicts: For each source topic that cannot be copied, the reason, by topic name.
         group_count: The number of consumer groups that the source last reported to this broker; -1
             for unknown.
+        groups_ahead: The groups that were ahead of the source at their last synchronization on this
+            broker, by name and partition id.
         problem: Why the last round failed; None after a success.
     """
 
@@ -69,6 +72,7 @@ class RunningLink:
         self.conflicts: dict[str, str] = {}
         self.problem: str | None = None
         self.group_count = -1
+        self.groups_ahead: dict[tuple[str, int], LinkGroupAhead] = {}
         self._local = local
         self._propose = local.quorum.propose
         self._node = local.node

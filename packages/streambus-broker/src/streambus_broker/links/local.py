@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from streambus_broker.partitions.node import Node
     from streambus_broker.quorum.metadata import MetadataQuorum
     from streambus_broker.schemas.registry import Registry
-    from streambus_protocol import LinkProgress
+    from streambus_protocol import LinkGroupAhead, LinkProgress
 
 _CATCH_UP_S = 2.0
 _ResponseT = TypeVar("_ResponseT", bound=tuple[Any, ...])
@@ -29,11 +29,13 @@ class LinkProgressReport(NamedTuple):
             is missing.
         problems: Problems that affect the whole link, the controller's first.
         group_count: The number of consumer groups that the source last reported; -1 for unknown.
+        groups_ahead: The groups that are further here than in the source.
     """
 
     partitions: dict[int, LinkProgress]
     problems: list[str]
     group_count: int
+    groups_ahead: tuple[LinkGroupAhead, ...]
 
 
 class LocalCluster(NamedTuple):
@@ -89,6 +91,7 @@ class LocalCluster(NamedTuple):
             {each.partition_id: each for response in responses for each in response.partitions},
             [response.problem for response in responses if response.problem],
             max((response.group_count for response in responses), default=-1),
+            tuple(sorted(each for response in responses for each in response.groups_ahead)),
         )
 
 

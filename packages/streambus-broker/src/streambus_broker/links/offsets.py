@@ -4,6 +4,7 @@ Rules:
     1. An offset never points beyond the committed end of the copy.
     2. A group with members in the target cluster keeps its own offsets.
     3. A local offset moves backwards only if the source's commit is newer than the local commit.
+       The link's status names each group that stays ahead by this rule or the previous one.
     4. Offsets that a group commits in transactions are applied only once the copy has every record
        that the source had when the offsets were read. Otherwise a failover would skip input whose
        output was never copied. An atomic link reads these offsets from its checkpoint instead.
@@ -24,7 +25,7 @@ from streambus_broker.coordinators.entries import (
     queue_key,
 )
 from streambus_broker.coordinators.group.offsets import LAST_USE_INTERVAL_MS
-from streambus_protocol import LinkOffset, OffsetRange
+from streambus_protocol import LinkGroupAhead, LinkOffset, OffsetRange
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -112,6 +113,15 @@ def sync_offsets(group: Group, offsets: Mapping[int, LinkOffset], now_ms: int) -
     if not entries and now_ms - value.emptied_ms < LAST_USE_INTERVAL_MS:
         return []
     return [Entry(group_key(group.name), value._replace(epoch=epoch, emptied_ms=now_ms)), *entries]
+
+
+def find_ahead(group: Group, partition_id: int, source: LinkOffset) -> LinkGroupAhead | None:
+    """Describe a group or queue that would skip records which it has not finished in the source."""
+    claim, queue = group.claims.get(partition_id), group.queues.get(partition_id)
+    offset = queue.start_offset if queue else claim.offset if claim else -1
+    if not 0 <= source.offset < offset:
+        return None
+    return LinkGroupAhead(group.name, source.topic, source.partition, offset, source.offset)
 
 
 def clamp_offsets(group: Group, common: Mapping[int, int]) -> list[Entry]:

@@ -14,11 +14,12 @@ from streambus_broker.errors import RefusedError
 from streambus_broker.links.admin import alter_link, describe_link
 from streambus_broker.links.link import RunningLink
 from streambus_broker.links.local import LocalCluster, await_all
-from streambus_broker.links.offsets import clamp_offsets, sync_offsets
+from streambus_broker.links.offsets import clamp_offsets, find_ahead, sync_offsets
 from streambus_broker.links.planner import Link
 from streambus_broker.links.queues import setting_changes, sync_queue
 from streambus_broker.links.source_handlers import SourceHandlers
 from streambus_protocol import (
+    COORDINATION_TOPIC,
     AlterLinkRequest,
     DescribeLinksRequest,
     DescribeLinksResponse,
@@ -36,7 +37,7 @@ from streambus_protocol import (
 from streambus_storage import StorageError
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Mapping, Sequence
 
     from streambus_broker.controller.records import TopicRecord
     from streambus_broker.coordinators.coordinator import Coordinator
@@ -161,7 +162,24 @@ class LinkService:
         except StorageError as error:
             raise RefusedError(*node.storage.record_failure("link", error)) from error
         problem = running.problem or running.schema_problem
-        return LinkProgressResponse(problem, found, running.group_count)
+        ahead = {  # one partition for each group and topic
+            (each.group, each.topic): each
+            for each in running.groups_ahead.values()
+            if self._coordinates(each.group)
+        }
+        return LinkProgressResponse(problem, found, running.group_count, tuple(ahead.values()))
+
+    def _coordinates(self, group: str) -> bool:
+        partitions = self._node.state.topics[COORDINATION_TOPIC].partitions
+        return partitions[coordination_partition(group)].leader == self._node.config.node_id
+
+    def _record_ahead(self, group: Group, offsets: Mapping[int, LinkOffset]) -> None:
+        for partition_id, source in offsets.items():
+            copy = self._node.state.topics[source.topic].copy
+            if copy and (running := self.running.get(copy.link)):
+                running.groups_ahead.pop((group.name, partition_id), None)
+                if found := find_ahead(group, partition_id, source):
+                    running.groups_ahead[group.name, partition_id] = found
 
     def _topic(self, name: str, state: str) -> TopicRecord | None:
         """Return the named topic if it is a link's copy and is in the given state."""
@@ -187,10 +205,12 @@ class LinkService:
             group = coordinator.shard.groups.get(name) or Group(name)
             offsets = self._by_group(queue.offsets).get(name)
             if not offsets or _has_members(coordinator, group):
+                self._record_ahead(group, offsets or {})
                 return
             if are_settings_copied:
                 coordinator.store(sync_queue(group, queue.kind, offsets, node.time.latest_ms()))
                 coordinator.sessions(name)  # so that it follows added and deleted partitions
+                self._record_ahead(group, offsets)
                 await coordinator.committed()
             elif changes := setting_changes(node.state, group, queue):
                 await self._local.quorum.propose(AlterSettings(GROUP, name, changes))
@@ -204,6 +224,7 @@ class LinkService:
             elif not _has_members(coordinator, group):
                 entries = sync_offsets(group, own, self._node.time.latest_ms())
                 coordinator.store(mark_started(entries, self._node.state.cluster.next_partition_id))
+            self._record_ahead(group, own)
 
     def _clamp_offsets(self, coordinator: Coordinator, names: Sequence[str]) -> None:
         sealed = {name for name, link in self._node.state.links.items() if not link.is_mirroring}

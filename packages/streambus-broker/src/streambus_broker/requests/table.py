@@ -344,7 +344,7 @@ def link_rows(links: LinksApi) -> Iterable[ApiHandler]:
         _client(ApiKey.ALTER_LINK, links.handle, _OPERATE, access.link_action, diff.link_changed),
         _client(
             ApiKey.DESCRIBE_LINKS, links.describe, _DESCRIBE, access.cluster, _UNAUDITED,
-            shown=visibility.redact_topics("links", "copies"),
+            shown=visibility.filter_links,
         ),
         _client(ApiKey.LINK_TOPICS, links.handle, _DESCRIBE, access.nothing, _UNAUDITED),
         _client(ApiKey.LINK_GROUPS, links.handle, _DESCRIBE, access.nothing, _UNAUDITED),

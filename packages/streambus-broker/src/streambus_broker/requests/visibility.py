@@ -75,6 +75,19 @@ def filter_tier(request: Any, response: Any, is_visible: IsVisible) -> Any:
     return redact_topics("partitions")(request, response._replace(problems=problems), is_visible)
 
 
+def filter_links(request: Any, response: Any, is_visible: IsVisible) -> Any:
+    """Redact the hidden topics of links, and omit their hidden groups."""
+
+    def is_shown(each: Any) -> bool:
+        return all(is_visible(Resource(kind, getattr(each, kind))) for kind in ("group", "topic"))
+
+    links = tuple(
+        link._replace(groups_ahead=tuple(filter(is_shown, link.groups_ahead)))
+        for link in response.links
+    )
+    return redact_topics("links", "copies")(request, response._replace(links=links), is_visible)
+
+
 def redact_topics(*path: str) -> Filter:
     """Build a filter that blanks hidden topics in the entries below a path of tuple fields."""
 

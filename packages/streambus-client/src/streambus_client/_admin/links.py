@@ -79,6 +79,7 @@ class LinkStatus:
         topics: the status of each of the link's topics, sorted by name.
         atomic: whether a forced promotion rolls transactions back to a checkpoint.
         checkpoint_age_ms: the age of that checkpoint; None while there is none.
+        warnings: facts to review at a promotion, such as a group that is ahead of the source.
     """
 
     name: str
@@ -92,6 +93,7 @@ class LinkStatus:
     topics: tuple[LinkTopic, ...]
     atomic: bool = False
     checkpoint_age_ms: int | None = None
+    warnings: tuple[str, ...] = ()
 
     @property
     def problems(self) -> list[str]:
@@ -238,6 +240,11 @@ def _status(link: LinkDescription) -> LinkStatus:
         topics,
         link.atomic,
         _none_if_negative(link.checkpoint_age_ms),
+        tuple(
+            f"group {each.group!r} had read {each.topic}[{each.partition}] to {each.offset} here,"
+            f" but to {each.source_offset} in the source: reset it if that was only a trial"
+            for each in link.groups_ahead
+        ),
     )
 
 

@@ -72,6 +72,16 @@ class CopyDescription(NamedTuple):
     dropped_files: Annotated[tuple[str, ...], Since(1)] = ()
 
 
+class LinkGroupAhead(NamedTuple):
+    """A group that has read a mirror further than its source, and so keeps its local offset."""
+
+    group: str
+    topic: str
+    partition: Int32
+    offset: Int64
+    source_offset: Int64
+
+
 class LinkDescription(NamedTuple):
     """One link. ``state``: ``following``, ``draining``, ``sealed`` or ``promoted``.
 
@@ -89,6 +99,7 @@ class LinkDescription(NamedTuple):
     copies: tuple[CopyDescription, ...]
     atomic: Annotated[bool, Since(1)] = False
     checkpoint_age_ms: Annotated[Int64, Since(1)] = -1
+    groups_ahead: Annotated[tuple[LinkGroupAhead, ...], Since(2)] = ()
 
 
 class DescribeLinksResponse(NamedTuple):
@@ -392,6 +403,7 @@ class LinkProgressResponse(NamedTuple):
     problem: str | None
     partitions: tuple[LinkProgress, ...]
     group_count: Int32 = -1
+    groups_ahead: Annotated[tuple[LinkGroupAhead, ...], Since(2)] = ()
 
 
 class LinkOffsetsRequest(NamedTuple):

@@ -211,7 +211,8 @@ def promote(
         if not any(each.dropped_records for each in after.topics):
             print_message("no copied record was dropped")
         _warn_of_uncovered(after)
-    for problem in after.problems:
+    new_warnings = (each for each in after.warnings if each not in before.warnings)
+    for problem in (*new_warnings, *after.problems):
         print_message(problem)
 
 
@@ -360,5 +361,5 @@ def _show(link: LinkStatus) -> None:
             print_message(
                 f"{topic.cut_records} record(s) truncated from {topic.topic!r}, saved to:{files}"
             )
-    for problem in link.problems:
+    for problem in (*link.warnings, *link.problems):
         print_message(problem)
