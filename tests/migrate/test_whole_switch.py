@@ -5,10 +5,15 @@ import re
 
 import pytest
 
+from streambus_broker.embedded import EmbeddedBroker
 from streambus_client import Admin, Consumer, Producer, TopicPartition
 from streambus_client.errors import TopicIsImportingError
 from streambus_migrate.switching.groups import should_copy_offset
+from streambus_protocol import kafka
+from tests.migrate.cluster import MigrationRunner
 from tests.migrate.real.programs import read_all
+from tests.support.line import Line
+from tests.support.ports import free_ports
 from tests.support.waiting import wait_until
 
 pytest.importorskip("crc32c", reason="the extra 'kafka' is not installed")
@@ -176,3 +181,49 @@ def test_stranded_record_does_not_replace_a_newer_value(source, target, move, ol
     assert "1 left out" in move.run("copy", "--stranded")
     values = {each.key: each.value for each in read_all(target.address, "a") if each.key}
     assert values == {b"k": b"v3", b"other": b"v2"}
+
+
+@pytest.mark.parametrize("policy", ["delete", "compact"])
+def test_cutover_reads_only_what_verify_has_not_compared(tmp_path, target, policy):
+    front, back = free_ports(2)
+    address, fetched = f"127.0.0.1:{front}", []
+
+    def record_fetch(data):
+        if data[4:6] == b"\0\1" and b"streambus-migrate" in data:
+            for topic in kafka.decode_request(data[4:]).topics:
+                fetched.extend(each.fetch_offset for each in topic.partitions)
+
+    with (
+        EmbeddedBroker(kafka_listen=f"127.0.0.1:{back}", kafka_advertise=address) as source,
+        Line(rtt_ms=1) as line,
+        Admin(source.address) as admin,
+    ):
+        line.proxy(source.kafka_address, front)
+        admin.create_topic("a", partitions=1, config={"cleanup_policy": policy})
+        write(source, "a", *[b"old"] * 30, key=b"k")
+        move = MigrationRunner(tmp_path, address, target.address)
+        move.move()
+        move.run("verify")
+        write(source, "a", b"new", key=b"k")
+        line.drops = record_fetch
+        assert "31 records are the same" in move.run(*CUTOVER)
+        write(target, "a", b"newer", key=b"k")
+        move.run("rollback")
+    assert min(fetched) > 10
+
+
+def test_tombstone_missed_after_verify_blocks_the_cutover(tmp_path, target):
+    with EmbeddedBroker(retention_check_ms=100) as source, Admin(source.address) as admin:
+        admin.create_topic("a", partitions=1, config={"cleanup_policy": "compact"})
+        with Producer(source.address) as producer:
+            for number in range(30):
+                producer.send("a", b"v", key=b"%d" % number)
+        move = MigrationRunner(tmp_path, source.address, target.address)
+        move.move()
+        move.run("verify")
+        write(source, "a", None, key=b"0")
+        write(source, "a", b"v", key=b"last")
+        admin.alter_topic("a", config={"delete_retention_ms": 1, "max_compaction_lag_ms": 1})
+        wait_until(lambda: len(read_all(source.address, "a")) == 30, "compaction")
+        for _ in range(2):
+            assert "offset 0 is in the copy alone" in move.run(*CUTOVER, code=7)

@@ -186,6 +186,11 @@ class Comparison:
                 self._add_difference(offset, f"{side.problem}, and no later record has its key")
 
     @property
+    def has_unexplained(self) -> bool:
+        """Whether a record is missing on one side, and no later record had its key so far."""
+        return bool(self._source.unexplained or self._copy.unexplained)
+
+    @property
     def waiting(self) -> tuple[int, int]:
         """The numbers of source batches and of copy batches that are not compared yet."""
         return len(self._source.pieces), len(self._copy.pieces)

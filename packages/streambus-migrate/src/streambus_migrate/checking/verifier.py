@@ -1,14 +1,19 @@
-"""Read a partition and its copy side by side, and compare them."""
+"""Read a partition and its copy side by side, and compare them.
+
+The offset up to which a copy matches is stored, so that a cutover compares only the rest.
+"""
 
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from streambus_client import TopicPartition
-from streambus_client.errors import ClientError
+from streambus_client.errors import ClientError, NotAllowedError
 from streambus_migrate.checking.stranded import find_divergences
+from streambus_migrate.checkpoints import partition_key
 from streambus_migrate.comparison import (
     ComparableBatch,
     Comparison,
@@ -23,12 +28,11 @@ from streambus_migrate.target import MigrationState, fetch_migration_state, read
 from streambus_protocol.errors import ProtocolError
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator
+    from collections.abc import AsyncIterator, Callable, Mapping
 
     from streambus_client import AsyncImporter
     from streambus_migrate.clusters import Clusters
     from streambus_migrate.plan import Plan, PlannedTopic
-    from streambus_migrate.source.cluster import KafkaCluster
 
 _CONCURRENCY = 2
 """Partitions compared concurrently, so that fetching overlaps with hashing."""
@@ -91,9 +95,23 @@ class PartitionResult:
 
 
 async def verify_topic(
-    clusters: Clusters, plan: Plan, topic: PlannedTopic
+    clusters: Clusters,
+    plan: Plan,
+    topic: PlannedTopic,
+    *,
+    resume: bool = False,
+    store: bool = True,
+    warn: Callable[[str], None] = lambda _: None,
 ) -> list[PartitionResult]:
     """Compare every partition of a topic with its copy.
+
+    Args:
+        clusters: Source and target.
+        plan: The plan of the migration.
+        topic: The topic to compare.
+        resume: Count the records that matched earlier, instead of reading them again.
+        store: Store the progress, if the topic is still being copied.
+        warn: Called if progress cannot be stored.
 
     Raises:
         SourceError, ClientError: One of the clusters does not respond.
@@ -105,23 +123,57 @@ async def verify_topic(
         blocker = blocker or state.blocker
     results = [PartitionResult(*where, error=blocker) for where in topic.topic_partitions]
     left = (result for result in results if not result.error)
-    diverged = {}
+    diverged, progress = {}, dict[str, Any]()
+    if resume:
+        with suppress(NotAllowedError):  # then everything is compared
+            await clusters.checkpoints.refresh()
     if state is MigrationState.SWITCHED:
         diverged = {each.tp.partition: each for each in await find_divergences(clusters, topic)}
 
     async def work(channel: str) -> None:
         for result in left:
             try:
-                await _find_common_range(clusters, result, state)
+                topic_id = await _find_common_range(clusters, result, state)
                 if found := diverged.get(result.partition):
                     result.stop = max(result.start, min(result.stop, found.start))
                     result.error = str(found) if found.stranded else ""
-                await _compare(clusters, result, channel, compacts=topic.is_compacted)
+                key = f"verified/{partition_key(topic_id, result.partition)}"
+                earlier = clusters.checkpoints.get(key) if resume else None
+                is_final = await _compare_rest(clusters, topic, result, channel, earlier)
+                if not result.matches:
+                    progress[key] = None
+                elif is_final:
+                    progress[key] = {"stop": result.stop, "records": result.records}
             except (SourceError, ClientError, ProtocolError) as error:
                 result.error = str(error)
 
     await asyncio.gather(*(work(f"verify {number}") for number in range(_CONCURRENCY)))
+    if store and state is MigrationState.COPYING:
+        try:
+            await clusters.checkpoints.put(progress)
+        except NotAllowedError as error:
+            warn(f"{topic.name}: this result is not stored for `cutover`: {error}")
     return results
+
+
+async def _compare_rest(
+    clusters: Clusters,
+    topic: PlannedTopic,
+    result: PartitionResult,
+    channel: str,
+    earlier: Mapping[str, int] | None,
+) -> bool:
+    """Continue an earlier comparison; return whether later records cannot change the result."""
+    start, compacts = result.start, topic.is_compacted
+    if earlier and start < earlier["stop"] <= result.stop:
+        result.start = earlier["stop"]
+        coverage = await _compare(clusters, result, channel, compacts=compacts)
+        # A tombstone that the copy has missed shows only in the older records of its key.
+        if not (compacts and coverage.has_gaps):
+            result.records += earlier["records"]
+            return coverage.is_final
+        result.start = start
+    return (await _compare(clusters, result, channel, compacts=compacts)).is_final
 
 
 async def verify_tail(
@@ -142,8 +194,11 @@ async def verify_tail(
 
 async def _find_common_range(
     clusters: Clusters, result: PartitionResult, state: MigrationState
-) -> None:
-    """Find the common offset range. The copy is queried first, so it never appears ahead."""
+) -> bytes:
+    """Find the common offset range; return the copy's topic id.
+
+    The copy is queried first, so it never appears ahead.
+    """
     where = TopicPartition(result.topic, result.partition)
     copy = await clusters.importer.position(where)
     start = (await list_offsets(clusters.source, [where], EARLIEST))[where]
@@ -152,24 +207,48 @@ async def _find_common_range(
     result.start = max(start, copy.log_start_offset)
     result.stop = max(result.start, min(end, copy.next_offset))
     if state is not MigrationState.COPYING:
-        return
+        return copy.topic_id
     if copy.next_offset > end:
         result.error = (
             f"the source has lost records: it ends at {end}, the copy at {result.copy_end}"
         )
     elif copy.log_start_offset > start:
         result.error = f"the copy lacks offsets {start} to {copy.log_start_offset - 1}"
+    return copy.topic_id
+
+
+class _Coverage(NamedTuple):
+    """The limits of one comparison.
+
+    Attributes:
+        has_gaps: Whether compaction may have removed a record before it was copied.
+        is_final: Whether every record that one side lacks is known to be superseded.
+    """
+
+    has_gaps: bool
+    is_final: bool
 
 
 async def _compare(
     clusters: Clusters, result: PartitionResult, channel: str, *, compacts: bool
-) -> None:
+) -> _Coverage:
     where = TopicPartition(result.topic, result.partition)
     copy_compacts = compacts and await _was_cut_over(clusters, where)
     comparison = Comparison(
         result.start, result.stop, source_compacts=compacts, copy_compacts=copy_compacts
     )
-    source_reader = _Prefetcher(_read_source(clusters.source, where, result, channel))
+    present_count = 0
+
+    async def read_source() -> AsyncIterator[list[ComparableBatch]]:
+        nonlocal present_count
+        position = result.start
+        while position < result.stop:
+            found = await fetch_committed(clusters.source, where, position, result.stop, channel)
+            position, present_count = found.next_offset, present_count + found.present_count
+            if found.batches:
+                yield [wrap_source_batch(batch) for batch in found.batches]
+
+    source_reader = _Prefetcher(read_source())
     copy_reader = _Prefetcher(_read_copy(clusters.importer, where, result))
     try:
         while True:
@@ -194,23 +273,14 @@ async def _compare(
     result.source_hash, result.copy_hash = comparison.hashes
     result.differences = comparison.differences
     result.difference_count = comparison.difference_count
+    has_gaps = present_count + comparison.compacted_count < result.stop - result.start
+    return _Coverage(has_gaps, not comparison.has_unexplained)
 
 
 async def _was_cut_over(clusters: Clusters, where: TopicPartition) -> bool:
     """Whether the partition was cut over. The target never compacts a partition before that."""
     topic_id = (await clusters.importer.position(where)).topic_id
     return await clusters.checkpoints.load(topic_id, where.partition) is not None
-
-
-async def _read_source(
-    source: KafkaCluster, where: TopicPartition, result: PartitionResult, channel: str
-) -> AsyncIterator[list[ComparableBatch]]:
-    position = result.start
-    while position < result.stop:
-        found = await fetch_committed(source, where, position, result.stop, channel)
-        position = found.next_offset
-        if found.batches:
-            yield [wrap_source_batch(batch) for batch in found.batches]
 
 
 async def _read_copy(

@@ -395,7 +395,7 @@ def verify(
         async with open_clusters(migration) as clusters:
             results, left = [], []
             for topic in chosen_topics:
-                results += await verify_topic(clusters, migration, topic)
+                results += await verify_topic(clusters, migration, topic, warn=print_message)
                 left += await describe_groups_left(clusters, migration, topic)
             names = {topic.name for topic in chosen_topics}
             groups = await compare_groups(clusters.source, clusters.admin, migration, names)

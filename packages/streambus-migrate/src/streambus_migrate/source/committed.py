@@ -25,11 +25,13 @@ class CommittedBatches(NamedTuple):
         batches: Whole batches of magic 2 with committed records.
         next_offset: The offset of the next fetch, after all examined batches.
         leader_epoch: The leader epoch of the last batch that was examined; -1 for none.
+        present_count: The offsets that still hold a record or marker, committed or not.
     """
 
     batches: list[bytes | memoryview]
     next_offset: int
     leader_epoch: int
+    present_count: int = 0
 
 
 def filter_committed(
@@ -54,7 +56,7 @@ def filter_committed(
     pending_aborts = sorted(aborted, key=lambda each: each[1], reverse=True)
     aborted_producers: set[int] = set()
     found: list[bytes | memoryview] = []
-    epoch, next_offset = -1, offset
+    epoch, next_offset, present = -1, offset, 0
     for raw in _split_batches(records):
         batch: bytes | memoryview = raw
         if batch[_MAGIC_AT] < _MAGIC:
@@ -68,6 +70,7 @@ def filter_committed(
             next_offset = max(next_offset, end)  # compaction may have left a gap before it
             break
         next_offset, epoch = header.next_offset, header.leader_epoch
+        present += max(0, header.record_count - max(0, offset - header.base_offset))
         while pending_aborts and pending_aborts[-1][1] < header.next_offset:
             aborted_producers.add(pending_aborts.pop()[0])
         flags = header.flags
@@ -81,7 +84,7 @@ def filter_committed(
                 batch = _reencode(batch, offset)
             if batch:
                 found.append(batch)
-    return CommittedBatches(found, next_offset, epoch)
+    return CommittedBatches(found, next_offset, epoch, present)
 
 
 def _split_batches(records: bytes | bytearray | memoryview) -> Iterator[memoryview]:

@@ -229,7 +229,9 @@ class Cutover:
 
     async def _verify(self) -> None:
         for topic in self._copying:
-            results = await verify_topic(self._clusters, self._plan, topic)
+            results = await verify_topic(
+                self._clusters, self._plan, topic, resume=True, store=not self._dry_run
+            )
             if failed := next((each for each in results if not each.matches), None):
                 self._refuse(topic.name, f"partition {failed.partition}: {failed.result}")
             else:

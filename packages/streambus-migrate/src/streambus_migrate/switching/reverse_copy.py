@@ -122,14 +122,15 @@ class ReverseCopy:
         """Check that a compacted partition still has a record of each key that Kafka has.
 
         Otherwise compaction has removed the key's tombstone, and Kafka would keep its old value.
-        Cost: reads both logs, and holds the keys of Kafka's partition in memory.
+        Cost: if the new records have gaps, reads both logs, and holds Kafka's keys in memory.
 
         Raises:
             StoppedError: Keys that were deleted on the target would reappear after the rollback.
             SourceError, ClientError: One of the clusters does not respond.
         """
-        if self.log.next_offset == self.checkpoint.cut:  # nothing was written, so no deletion
-            return
+        unsent = self.log.next_offset - self.checkpoint.position
+        if not self.checkpoint.offset_delta and await self.count_remaining() == unsent:
+            return  # Kafka gets a record for every offset since the cutover
         source, tp, stop = self._clusters.source, self.tp, self.checkpoint.source_end
         # Kafka's offsets never exceed the target's, so a key missing from here on was not removed
         # by retention.
