@@ -17,6 +17,7 @@ from __future__ import annotations
 import math
 import sqlite3
 import threading
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 from streambus_broker.log.compaction import CompactionExtent, is_control, read_mark
@@ -64,6 +65,8 @@ class KeyIndex:
     def __init__(self, path: str, spare_bytes: Callable[[], float] = lambda: math.inf) -> None:
         self._spare_bytes = spare_bytes
         self._lock = threading.Lock()
+        if path != ":memory:":
+            Path(path).touch(0o600)  # SQLite would let other accounts read the keys
         self._database = sqlite3.connect(path, check_same_thread=False)
         self._database.executescript(_CREATE)
 

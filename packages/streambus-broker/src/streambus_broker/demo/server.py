@@ -45,7 +45,7 @@ class ServerProcess:
         flags: Sequence[str] = (),
         prefix: Sequence[str] = (),
     ) -> None:
-        os.makedirs(directory, exist_ok=True)
+        os.makedirs(directory, 0o700, exist_ok=True)
         self.address = address
         self._flags = flags
         self._prefix = prefix

@@ -173,7 +173,7 @@ def _create_file(folder: str, name: str, data: bytes | memoryview) -> None:
     temp_path = f"{path}#{int.from_bytes(os.urandom(8))}"  # see _TEMP_SUFFIX
     for parent in accumulate(name.split("/")[:-1], os.path.join):
         with contextlib.suppress(FileExistsError):
-            os.mkdir(os.path.join(folder, parent))
+            os.mkdir(os.path.join(folder, parent), 0o770)  # the brokers may share only a group
     try:
         with contextlib.closing(RealFileSystem().create(temp_path)) as file:
             file.append(data)

@@ -107,6 +107,7 @@ class Layout:
         """Store the target durably. A directory that is back at one process keeps no trace."""
         staged = self._file.with_suffix(".new")
         _make_folder(self._folder)
+        staged.touch(0o640)
         with staged.open("w") as file:
             json.dump({"version": _FORMAT_VERSION, **target._asdict()}, file)
             file.flush()

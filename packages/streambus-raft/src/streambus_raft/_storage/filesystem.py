@@ -86,7 +86,7 @@ class RealFileSystem:
     """The ``FileSystem`` implementation that uses the operating system."""
 
     def make_directory(self, path: str) -> None:
-        os.makedirs(path, exist_ok=True)
+        os.makedirs(path, 0o770, exist_ok=True)
 
     def list_directory(self, path: str) -> list[str]:
         try:

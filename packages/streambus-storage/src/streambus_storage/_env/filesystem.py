@@ -169,7 +169,7 @@ class RealAppendFile:
     def __init__(self, path: str, flags: int) -> None:
         self._fd = -1
         self.path = path
-        self._fd = os.open(path, flags, 0o644)
+        self._fd = os.open(path, flags, 0o640)
         self.size = os.fstat(self._fd).st_size
 
     def append(self, data: Buffer) -> None:
@@ -283,7 +283,7 @@ class RealFileLock:
 
     def __init__(self, path: str) -> None:
         self._fd = -1
-        self._fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o644)
+        self._fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o640)
         deadline = time.monotonic() + _ORPHANED_LOCK_SECONDS
         try:
             while not self._try_lock():
@@ -373,7 +373,7 @@ class RealFileSystem:
 
     def make_directory(self, path: str) -> None:
         """See `FileSystem.make_directory`."""
-        os.makedirs(path, exist_ok=True)
+        os.makedirs(path, 0o770, exist_ok=True)
 
     def remove_directory(self, path: str) -> None:
         """See `FileSystem.remove_directory`."""
