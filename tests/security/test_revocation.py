@@ -211,7 +211,6 @@ REVOCATIONS = {
     "role": (["role:all"], [], lambda site: site.admin.alter_grants("role:all", remove=["admin"])),
     "allow": ([], ["all topic *", "all group *"], lambda site: site.permit()),
     "deny": (["admin"], [], lambda site: site.permit("admin", deny=["all topic *"])),
-    "user": (["admin"], [], lambda site: site.admin.remove_user("bob")),
     "snapshot": (["admin"], [], load_snapshot_without_grants),
 }
 

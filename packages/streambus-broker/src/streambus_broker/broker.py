@@ -79,6 +79,7 @@ from streambus_broker.requests.tracing import select_exporters, trace_requests
 from streambus_broker.schemas.registry import Registry
 from streambus_broker.scrubbing.scrubber import Scrubber, scrub
 from streambus_broker.security.loader import load_credentials
+from streambus_broker.security.revocations import ineffective_revocations
 from streambus_broker.status.reporter import StatusReporter
 from streambus_broker.status.stalls import CHECK_INTERVAL_S as STALLS_S
 from streambus_broker.status.stalls import StallDetector
@@ -712,6 +713,7 @@ class Broker(BrokerAliases):
                 untold=self.coordinators.describe_overdue_marker(),
                 failing_jobs=self.jobs.failing,
                 security_problems=security_setup.problems(node) + self.logins.problems(),
+                security_remarks=tuple(ineffective_revocations(node.state)),
                 damage=None if self.scrubber is None else self.scrubber.problem,
                 backup_problem=self.conductor.problem,
                 link_problem=self.links.problem,

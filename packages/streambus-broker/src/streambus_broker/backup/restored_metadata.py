@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 
 from streambus_broker.controller.acls import DENY, Acls
 from streambus_broker.controller.grants import ROLE
+from streambus_broker.security.revocations import describe_revoked
 
 if TYPE_CHECKING:
     from streambus_broker.controller.state import ClusterState
@@ -30,7 +31,7 @@ def describe_reinstated_access(saved: ClusterState, newest: ClusterState) -> lis
             if each.permission_type == DENY
         ),
         *(
-            f"the revoked certificates of {name}"
+            f"the revoked {describe_revoked(name)}"
             for name, _ in sorted(newest.revoked.items() - saved.revoked.items())
         ),
     ]

@@ -12,7 +12,9 @@ from typing import TYPE_CHECKING, Annotated, NamedTuple, NoReturn
 import typer
 
 from streambus_broker.commands.local_broker import container_command, settings_of_command
+from streambus_broker.config.processes import split_node_id
 from streambus_broker.errors import BrokerError
+from streambus_broker.security.principal import BROKER, parse_owner
 from streambus_client import Admin, Security
 from streambus_client.errors import ClientError
 from streambus_client.inputs import options
@@ -61,6 +63,9 @@ TimeoutS = Annotated[
         metavar="SECONDS",
         help="Request timeout.",
     ),
+]
+IsUser = Annotated[
+    bool, typer.Option("--user", help="The name is a user's, though it looks like ID@HOST.")
 ]
 TIMEOUT_S = 30.0
 
@@ -267,20 +272,38 @@ def revoke(
     ],
     brokers: Brokers = SERVERS,
     timeout_s: TimeoutS = TIMEOUT_S,
+    is_user: IsUser = False,
 ) -> None:
     """Revoke all current certificates of a user or broker, and close its connections.
 
     Certificates issued later with `streambus security issue` are valid.
     """
-    name, is_broker, _ = owner.partition("@")
+    kind, name, hosts = parse_owner(owner, is_user=is_user)
     try:
         with Admin(
             brokers, security=Security.from_profile(), request_timeout_ms=timeout_s * 1000
         ) as admin:
-            admin.revoke_certificates(name, "broker" if is_broker else "user")
+            users = {each.name: each for each in admin.list_users()}
+            if kind != BROKER:
+                is_known = name in users or name == "admin"
+            elif hosts and owner in users:
+                advice = f"pass --user for the user, or write {name}@ for the broker"
+                _fail(f"nothing was revoked: {owner} is also a user's name; {advice}", EXIT_USAGE)
+            else:
+                members = admin.describe_cluster().members
+                is_known = name in {str(split_node_id(each.node_id)[0]) for each in members}
+            admin.revoke_certificates(name, "broker" if kind == BROKER else "user")
     except ClientError as exc:
         _fail(str(exc))
     typer.echo(f"revoked all certificates issued to {owner} so far")
+    if not is_known:  # no error, because the cluster has no list of the issued certificates
+        having = "a certificate of its own" if kind == BROKER else "a grant or a password"
+        problem = (
+            f"the cluster has no {kind} {name} with {having}, so this may have matched nothing"
+        )
+        typer.echo(f"warning: {problem}; check the name", err=True)
+    elif kind != BROKER and name in users and users[name].has_password:
+        typer.echo(f"the password of {name} stays valid; `streambus user remove` ends it", err=True)
 
 
 def _fail(problem: str, code: int = EXIT_FAILED) -> NoReturn:

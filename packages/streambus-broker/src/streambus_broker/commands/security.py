@@ -5,6 +5,7 @@ from __future__ import annotations
 import datetime as dt
 import shutil
 import socket
+import time
 from pathlib import Path  # noqa: TC003 - typer reads the annotations
 from typing import TYPE_CHECKING, Annotated, NoReturn
 from urllib.parse import quote
@@ -16,6 +17,7 @@ from streambus_broker.commands.certificates import (
     Brokers,
     Config,
     DataDir,
+    IsUser,
     Profile,
     TimeoutS,
     bootstrap_ca,
@@ -29,7 +31,13 @@ from streambus_broker.commands.output import Output, OutputOption, write_json
 from streambus_broker.config.addresses import OFF, is_wildcard_address, parse_voters, split_address
 from streambus_broker.config.listeners import parse_listeners
 from streambus_broker.errors import BrokerError
-from streambus_broker.security.principal import BROKER, USER, USER_NAME_RULE, is_valid_user_name
+from streambus_broker.security.principal import (
+    BROKER,
+    USER,
+    USER_NAME_RULE,
+    is_valid_user_name,
+    parse_owner,
+)
 from streambus_client import Security
 from streambus_client.errors import ClientError
 from streambus_client.inputs import options
@@ -66,7 +74,9 @@ def init(
     ca_cert: Annotated[
         Path | None,
         typer.Option(
-            parser=options.path, metavar="FILE", help="Certificate of an existing CA. [a new CA]"
+            parser=options.path,
+            metavar="FILE",
+            help="Certificate of an existing CA that signs for no other cluster. [a new CA]",
         ),
     ] = None,
     ca_key: Annotated[
@@ -134,6 +144,11 @@ def init(
     condition = "" if profile == "default" else f" with STREAMBUS_PROFILE={profile}"
     typer.echo(f"client profile {profile!r}: {profile_folder}; `streambus` uses it{condition}")
     typer.echo(f"keep {folder}/ca.key safe: it can sign any certificate")
+    if ca_cert:
+        typer.echo(
+            "use one CA for each cluster: clusters with the same CA accept each other's"
+            " certificates, including those of admin and the brokers"
+        )
 
 
 @app.command()
@@ -151,9 +166,7 @@ def issue(
             parser=options.path, metavar="FOLDER", help="Output folder. [a new subfolder]"
         ),
     ] = None,
-    is_user: Annotated[
-        bool, typer.Option("--user", help="The name is a user's, though it looks like ID@HOST.")
-    ] = False,
+    is_user: IsUser = False,
     config: Config = None,
 ) -> None:
     """Issue a new or replacement certificate for a user or broker.
@@ -163,14 +176,11 @@ def issue(
     from streambus_broker.security.authority import Authority, write_files
 
     folder = locate(data_dir, config).folder
-    number, at, host = name.partition("@")
-    is_email = bool(number) and not number.isdecimal() and "." in host
-    is_broker = bool(at) and not (is_user or is_email)
-    kind, number = (BROKER, number) if is_broker else (USER, name)
-    if not is_valid_user_name(number) or (
-        is_broker and not (number.isascii() and number.isdecimal() and all(host.split(",")))
-    ):
-        advice = "pass --user for a user" if is_broker else USER_NAME_RULE
+    kind, number, host = parse_owner(name, is_user=is_user)
+    is_broker, (local, at, domain) = kind == BROKER, name.partition("@")
+    is_clear = all(host.split(",")) if is_broker else is_user or not at or (local and "." in domain)
+    if not (is_clear and is_valid_user_name(number)):
+        advice = USER_NAME_RULE if is_clear else "pass --user for a user"
         _fail(f"{name!r} is neither a user's name nor ID@HOST: {advice}", EXIT_USAGE)
     try:
         authority = Authority.load(folder)
@@ -180,6 +190,7 @@ def issue(
     target = to or folder / f"{kind}-{quote(number, safe='@=,')}"
     if len(target.name) > _FILE_NAME_BYTES_MAX:
         _fail("the name is too long for a folder: choose one with --to", EXIT_USAGE)
+    time.sleep(1 - time.time() % 1)  # a revocation covers the whole second in which it was made
     if is_broker:
         _write_broker(authority, target, int(number), host)
     else:

@@ -199,6 +199,7 @@ class Connection(asyncio.Protocol):
         "produce_fast_path",
         "ready",
         "server",
+        "token_issued_s",
         "transport",
     )
 
@@ -225,6 +226,7 @@ class Connection(asyncio.Protocol):
         self.login: Any = None  # the login in progress: see `requests.logins`
         self.is_verifying_login = False  # a login message is being checked
         self.keys: Mapping[str, ScramKeys] | None = None  # the keys that verified the login
+        self.token_issued_s: int | None = None  # None unless the login was by token
         self.has_session = False  # authenticated by SASL, which the client can repeat
         self.expiry_tick = NEVER_TICK  # the tick at which the authentication expires
         self.channel_binding: bytes | None = None  # binds logins to this TLS connection

@@ -14,7 +14,13 @@ from streambus_broker.controller.commands import RevokeCertificates
 from streambus_broker.errors import BrokerError, RefusedError
 from streambus_broker.network.peers import NotConnectedError, PeerError
 from streambus_broker.quorum.staleness import check_metadata_current
-from streambus_broker.security.principal import Principal, parse_uri, principal_of
+from streambus_broker.security.principal import (
+    BROKER,
+    Principal,
+    is_node_id,
+    parse_uri,
+    principal_of,
+)
 from streambus_protocol import (
     ErrorCode,
     RenewCertificateRequest,
@@ -77,15 +83,20 @@ class CertificatesApi:
         """Handle REVOKE_CERTIFICATES: revoke the certificates issued to an owner so far."""
         del call
         owner = parse_uri(Principal("x", request.kind, request.name).uri)
-        if owner is None:
+        if owner is None or (owner.kind == BROKER and not is_node_id(owner.name)):
             detail = f"{request.kind!r:.40} {request.name!r:.200} is not a valid certificate owner"
             return RevokeCertificatesResponse(ErrorCode.INVALID_REQUEST, detail)
         try:
-            now_s = max(self._node.clock_ms(), self._node.time.latest_ms()) // 1000
-            await self._quorum.propose(RevokeCertificates(str(owner), now_s))
+            await revoke_until_now(self._node, self._quorum, str(owner))
         except RefusedError as error:
             return RevokeCertificatesResponse(error.code, error.detail)
         return RevokeCertificatesResponse(0, None)
+
+
+async def revoke_until_now(node: Node, quorum: MetadataQuorum, key: str) -> None:
+    """Revoke the credentials issued so far; `security.revocations` describes the keys."""
+    now_s = max(node.clock_ms(), node.time.latest_ms()) // 1000
+    await quorum.propose(RevokeCertificates(key, now_s))
 
 
 class CertificateRenewer:

@@ -5,6 +5,7 @@ Rules:
 - A session is bound to the password-derived keys that its login was checked against. The session
   ends at once when those keys change or the user is removed. Changing the keys of another SASL
   mechanism does not end the session.
+- Removing a user also ends the tokens issued so far, and their sessions.
 - A session expires by the broker's clock, whatever the client does. A new login of the same user
   extends the session.
 - Nothing that a client sent is logged, except the name of an existing user.
@@ -29,8 +30,16 @@ from streambus_broker.security.login import (
     begin_login,
 )
 from streambus_broker.security.principal import USER, Principal
+from streambus_broker.security.revocations import is_token_revoked
 from streambus_protocol import ErrorCode, NamedTuple
-from streambus_protocol.sasl import OAUTHBEARER, PLAIN, SaslError, write_bearer, write_plain
+from streambus_protocol.sasl import (
+    OAUTHBEARER,
+    PLAIN,
+    SaslError,
+    read_bearer,
+    write_bearer,
+    write_plain,
+)
 
 if TYPE_CHECKING:
     from streambus_broker.controller.users import Users
@@ -131,7 +140,9 @@ class Authenticator:
             if isinstance(found, bytes):
                 connection.login = pending
                 return LoginResponse(found)
+            issued_s = self._check_token(pending.mechanism, message, found.user)
             lifetime_ms = self._begin_session(connection, found, pending)
+            connection.token_issued_s = issued_s
             return LoginResponse(found.reply, lifetime_ms)
         except SaslError as error:
             await self.handle_failure(connection.address, str(error))
@@ -167,6 +178,7 @@ class Authenticator:
             found = begin_login(mechanism, checks, Channel(True, None, False), "").step(message)
             assert isinstance(found, BlockingStep), "both mechanisms have one message"
             result = await self._verify_login(found)
+            self._check_token(mechanism, message, result.user)
         except (ValueError, SaslError) as error:
             problem = str(error) if isinstance(error, SaslError) else "invalid Authorization header"
             await self.handle_failure(address, problem)
@@ -174,6 +186,15 @@ class Authenticator:
                 raise starting_error(problem) from None
             return None
         return Principal(server.credentials.principal.domain, USER, result.user)
+
+    def _check_token(self, mechanism: str, message: bytes, user: str) -> int | None:
+        """Refuse a removed user's verified token; return its issue time, or None for a password."""
+        if mechanism != OAUTHBEARER or self.tokens is None:
+            return None
+        issued_s = self.tokens.issued_s(read_bearer(message)[1])
+        if is_token_revoked(self._node.state, user, issued_s):
+            raise SaslError("the token was revoked when its user was removed")
+        return issued_s
 
     def _check_rate(self, address: str) -> None:
         if not self.attempts.may_try(address, self._server.loop.time()):
@@ -251,7 +272,15 @@ class Authenticator:
         """End the sessions of users who were removed, or whose password has changed."""
         users = self._node.state.users
         for connection in list(self._server.connections):
-            caller = connection.principal
+            caller, issued_s = connection.principal, connection.token_issued_s
+            if (
+                caller
+                and issued_s is not None
+                and is_token_revoked(self._node.state, caller.name, issued_s)
+            ):
+                self._server.close_with_reason(
+                    connection, "session_over", f"{caller.name} was removed"
+                )
             if connection.keys is None or caller is None:
                 continue  # there was no password
             if not users.has_credentials(caller.name, connection.keys):

@@ -42,10 +42,10 @@ def install_authorizer(node: Node, quorum: MetadataQuorum, pipeline: Pipeline) -
 
 
 def apply_credentials(node: Node, logins: Authenticator, changes: MetadataDelta | None) -> None:
-    """Close the connections whose password or certificate is no longer valid."""
+    """Close the connections whose password, token or certificate is no longer valid."""
     if node.server.credentials is None:
         return
-    if changes is None or changes.users is not None:
+    if changes is None or changes.users is not None or changes.revoked is not None:
         logins.users_changed()
     if changes is None or changes.revoked is not None:
         node.server.credentials.revoked = node.state.revoked

@@ -5,8 +5,11 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from streambus_broker.controller.commands import RemoveUser, SetPassword
-from streambus_broker.controller.grants import ROLE
+from streambus_broker.controller.grants import ADMIN, ROLE
 from streambus_broker.errors import RefusedError
+from streambus_broker.requests.certificates import revoke_until_now
+from streambus_broker.security.principal import USER, is_valid_user_name
+from streambus_broker.security.revocations import TOKEN
 from streambus_protocol import (
     AlterUserRequest,
     AlterUserResponse,
@@ -63,6 +66,23 @@ class UsersApi:
         )
         return AlterUserResponse(0, None, users)
 
+    async def _remove(self, user: str) -> None:
+        """End every credential of a name. The user is listed until the last step has succeeded.
+
+        A name without a password or grants can still have a certificate, and use ``User:*`` ACLs.
+        The certificates of ``admin`` stay, because that user always exists.
+        """
+        kinds = (USER, TOKEN) if user != ADMIN and is_valid_user_name(user) else ()
+        for kind in kinds:
+            await revoke_until_now(self._node, self._quorum, f"{kind} {user}")
+        try:
+            await self._quorum.propose(RemoveUser(user))
+        except RefusedError as error:
+            if not kinds or error.code != ErrorCode.INVALID_REQUEST:
+                raise
+            detail = f"{error.detail}; any certificates and tokens of that name are now revoked"
+            raise RefusedError(error.code, detail) from error
+
     async def _alter(self, request: AlterUserRequest) -> None:
         if request.action in ("add", "password"):
             secret = self._node.random.randbytes(_SECRET_BYTES)
@@ -72,7 +92,7 @@ class UsersApi:
             if request.user.startswith(ROLE):  # only administrators change grants
                 detail = f"{request.user!r:.120} is a role; see `streambus role`"
                 raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
-            await self._quorum.propose(RemoveUser(request.user))
+            await self._remove(request.user)
         elif request.action != "list":
             detail = f"{request.action!r:.60} is not an action; use add, password, remove or list"
             raise RefusedError(ErrorCode.INVALID_REQUEST, detail)

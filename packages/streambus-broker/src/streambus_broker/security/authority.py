@@ -22,7 +22,7 @@ from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from streambus_broker.errors import BrokerError
-from streambus_broker.security.credentials import COMMITTED_FILE
+from streambus_broker.security.credentials import COMMITTED_FILE, ISSUED_MARK
 from streambus_broker.security.principal import BROKER, Principal
 from streambus_client.inputs.paths import fsync
 from streambus_client.inputs.pem import read_pem
@@ -214,11 +214,12 @@ class Authority:
         if principal.kind == BROKER:
             uses.append(ExtendedKeyUsageOID.SERVER_AUTH)
             days = BROKER_DAYS
-        issuer = self._certificate.subject
+        issuer, subject = self._certificate.subject, _x509_name(str(principal))
+        if issuer != _x509_name(_CA_NAME_PREFIX + self.domain):  # for `issued_at_s`
+            mark = x509.NameAttribute(NameOID.ORGANIZATIONAL_UNIT_NAME, ISSUED_MARK)
+            subject = x509.Name([mark, *subject])
         certificate = (
-            _certificate_builder(
-                _x509_name(str(principal)), issuer, key, self._key.public_key(), days, self._clock()
-            )
+            _certificate_builder(subject, issuer, key, self._key.public_key(), days, self._clock())
             .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
             .add_extension(x509.SubjectAlternativeName(names), critical=False)
             .add_extension(x509.ExtendedKeyUsage(uses), critical=False)

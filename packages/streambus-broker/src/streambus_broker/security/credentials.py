@@ -35,6 +35,8 @@ WARN_S = 14 * 86_400
 _RENEWAL_FRACTION = 1 / 3
 AUTHORITY, AUTHORITY_KEY = "ca.crt", "ca.key"
 CERTIFICATE, KEY = "broker.crt", "broker.key"
+ISSUED_MARK = "issued by StreamBus"
+"""The organizational unit of the certificates that StreamBus signs with an external CA."""
 COMMITTED_FILE = "committed-files"
 """The name of the file that lists the pending renames of `authority.write_files`."""
 KEY_GROUP = "prime256v1"
@@ -303,10 +305,12 @@ def _expiry_warning(left_s: float) -> str:
 def issued_at_s(certificate: Mapping[str, Any]) -> float:
     """A certificate's issue time in Unix seconds; StreamBus backdates its own by an hour."""
     not_before_s = ssl.cert_time_to_seconds(str(certificate["notBefore"]))
-    issuer = {name: value for part in certificate.get("issuer", ()) for name, value in part}
-    return not_before_s + (
-        3600 if str(issuer.get("commonName", "")).startswith("StreamBus ") else 0
+    owner = principal_of(certificate)
+    is_own_ca = owner and (("commonName", f"StreamBus {owner.domain}"),) in certificate.get(
+        "issuer", ()
     )
+    is_marked = (("organizationalUnitName", ISSUED_MARK),) in certificate.get("subject", ())
+    return not_before_s + (3600 if is_own_ca or is_marked else 0)
 
 
 def _do_handshake(

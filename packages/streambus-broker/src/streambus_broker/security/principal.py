@@ -66,6 +66,20 @@ def is_valid_user_name(text: str) -> bool:
     return re.fullmatch(_NAME, text) is not None and (" " not in text or "=" in text)
 
 
+def is_node_id(text: str) -> bool:
+    """Whether a string is a node id as a broker's certificate spells it."""
+    return re.fullmatch(r"0|[1-9][0-9]{0,9}", text) is not None
+
+
+def parse_owner(text: str, *, is_user: bool = False) -> tuple[str, str, str]:
+    """Split a command's ``USER`` or ``ID@HOSTS`` into the kind, the name and a broker's hosts.
+
+    Only digits before the first ``@`` mean a broker, and ``is_user`` overrides that.
+    """
+    found = None if is_user else re.fullmatch(r"0*([0-9]+)@(.*)", text)
+    return (BROKER, found[1], found[2]) if found else (USER, text, "")
+
+
 def parse_uri(uri: str) -> Principal | None:
     """Parse a principal URI; None unless the whole string matches."""
     from urllib.parse import unquote  # slow to import, and needed only with TLS

@@ -116,6 +116,15 @@ class TokenVerifier:
             raise SaslError(f"the token's claim {self._claim!r} is not an allowed user name")
         return AuthResult(user, ends_ms=int(expires_s * 1000))
 
+    @staticmethod
+    def issued_s(token: str) -> int:
+        """When a verified token was issued, in Unix seconds; 0 if it does not say."""
+        claims = jwt.decode(token, options={"verify_signature": False})
+        try:
+            return int(_time_claim(claims, "iat", 0) or _time_claim(claims, "nbf", 0))
+        except SaslError:
+            return 0
+
 
 def _time_claim(claims: dict[str, Any], name: str, missing: float) -> float:
     """Read a timestamp claim of a token; return ``missing`` if the claim is absent.

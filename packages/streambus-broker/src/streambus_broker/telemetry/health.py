@@ -40,6 +40,7 @@ class HealthInputs(NamedTuple):
         untold: Describes a partition whose transaction marker is overdue, or None.
         failing_jobs: The error of each failing background job, by name.
         security_problems: Problems with certificates and the audit log.
+        security_remarks: Findings for ``security check``, which must not hold up an upgrade.
         backup_problem: Why the backup that this broker coordinates is blocked, or None.
         link_problem: Why a link is stalled on this broker, or None.
     """
@@ -61,6 +62,7 @@ class HealthInputs(NamedTuple):
     damage: str | None = None
     backup_problem: str | None = None
     link_problem: str | None = None
+    security_remarks: tuple[str, ...] = ()
 
 
 class Component(NamedTuple):
@@ -189,7 +191,9 @@ def _background(facts: HealthInputs) -> Component:
 
 def _security(facts: HealthInputs) -> Component:
     status = "degraded" if facts.security_problems else "ok"
-    return Component("security", status, "; ".join(facts.security_problems) or None)
+    return Component(
+        "security", status, "; ".join(facts.security_problems + facts.security_remarks) or None
+    )
 
 
 def _transactions(facts: HealthInputs) -> Component:

@@ -875,6 +875,9 @@ class AsyncAdmin(AsyncClient):
     async def remove_user(self, user: str) -> None:
         """Remove a user's password and grants, and end the user's sessions immediately.
 
+        This also revokes the name's certificates and tokens so far, even if no such user is listed.
+        The certificates of ``admin`` stay valid.
+
         Args:
             user: the user's name.
 

@@ -98,10 +98,12 @@ def list_(output: OutputOption = Output.table, brokers: Brokers = DEFAULT_BROKER
 
 @app.command()
 def remove(user: Name, yes: Yes = False, brokers: Brokers = DEFAULT_BROKERS) -> None:
-    """Remove a user's password and grants, and close the user's connections immediately."""
+    """End a user's password, certificates, tokens, grants and connections immediately."""
     confirm(f"Remove {user}, and close all of this user's connections?", yes=yes)
     with open_admin(brokers, _TIMEOUT_S) as admin:
         admin.remove_user(user)
+    if user == "admin":
+        typer.echo("admin keeps its certificates; `streambus security revoke` ends them", err=True)
 
 
 def _password(user: str, file: str, ask: bool) -> str:
