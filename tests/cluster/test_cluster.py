@@ -11,7 +11,6 @@ import pytest
 from streambus_broker.config.broker import BrokerConfig
 from streambus_broker.errors import BrokerError, ConfigError, StoredStateError
 from streambus_client import Admin, Consumer, Producer
-from streambus_client.errors import ClientError
 from tests.support.ports import free_ports
 from tests.support.waiting import wait_until
 
@@ -46,18 +45,6 @@ def test_records_are_on_every_replica_and_survive_their_leader(cluster: Cluster)
     cluster.start(leader)
     cluster.wait_ready()
     wait_until(lambda: len(cluster.record("t")[1]) == 3, "the old leader in sync again")
-
-
-def test_below_the_minimum_nothing_is_acknowledged(cluster: Cluster) -> None:
-    with Admin(cluster.bootstrap) as admin:
-        admin.create_topic("t", partitions=1, replication_factor=3,
-                           config={"min_insync_replicas": "3"})  # fmt: skip
-    leader, _ = cluster.record("t")
-    with Producer(cluster.bootstrap, acks="all", delivery_timeout_ms=3000) as producer:
-        producer.send("t", b"with three")
-        cluster.stop(next(n for n in cluster.brokers if n != leader))
-        with pytest.raises(ClientError):
-            producer.send("t", b"with two")
 
 
 def test_a_fourth_broker_joins_and_holds_partitions(cluster: Cluster) -> None:

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from contextlib import ExitStack
-
 import confluent_kafka
 import pytest
 from confluent_kafka import AcknowledgeType, ShareConsumer
@@ -11,7 +9,8 @@ from confluent_kafka import AcknowledgeType, ShareConsumer
 from streambus_broker.embedded import EmbeddedBroker
 from streambus_client import Producer, QueueConsumer
 from streambus_protocol import BatchFlags
-from tests.kafka.conftest import Site
+from tests.guarantees.bridge import Bridge
+from tests.guarantees.cluster import Cluster
 from tests.queues.share_client import ask, configure, lag
 from tests.support.kafka_client import KafkaClient
 from tests.support.waiting import wait_until
@@ -140,18 +139,21 @@ def test_closing_fails_the_attempt(broker):
             assert [each.delivery_count() for each in take(1, consumer)] == [attempt]
 
 
-@pytest.mark.timeout(300)
 @pytest.mark.parametrize("closes", [False, True])
-def test_bad_record_that_fails_whole_polls_is_the_only_one_given_up(tmp_path, closes):
-    with ExitStack() as stack:
-        site, counts = Site(stack, tmp_path, 3), []
-        site.admin.create_queue("g", "input", settings={"attempts_max": 3, "retry_wait_ms": 0})
+def test_bad_record_that_fails_whole_polls_is_the_only_one_given_up(closes):
+    with Bridge() as bridge:
+        cluster, counts = Cluster(bridge, 3), []
+        cluster.create_topic("input", 3)
+        producer = bridge.enter_context(Producer(cluster.address))
+        cluster.admin(
+            "create_queue", "g", "input", settings={"attempts_max": 3, "retry_wait_ms": 0}
+        )
         for number, value in enumerate([b"bad", *VALUES[:29]]):
-            site.producer.send("input", value, partition=number % 3)
+            producer.send("input", value, partition=number % 3)
 
         def has_finished():
-            with member(site.kafka, "explicit", "input") as consumer:
-                while site.admin.describe_queue("g").unfinished:
+            with member(cluster.address, "explicit", "input") as consumer:
+                while cluster.admin("describe_queue", "g").unfinished:
                     records = consumer.poll(0.2)
                     bad = [each.delivery_count() for each in records if each.value() == b"bad"]
                     counts.extend(bad)
@@ -161,36 +163,9 @@ def test_bad_record_that_fails_whole_polls_is_the_only_one_given_up(tmp_path, cl
                         consumer.acknowledge(each, AcknowledgeType["RELEASE" if bad else "ACCEPT"])
             return True
 
-        site.wait(has_finished, "every record")
-        queue = site.admin.describe_queue("g")
+        wait_until(has_finished, "every record")
+        queue = cluster.admin("describe_queue", "g")
     assert (queue.accepted, queue.given_up, counts) == (29, 1, [1, 2, 3])
-
-
-@pytest.mark.timeout(900)
-def test_no_confirmed_record_returns_while_brokers_are_killed(tmp_path):
-    seen, confirmed = set(), set()
-    with ExitStack() as stack:
-        site = Site(stack, tmp_path, 3)
-        with KafkaClient(site.kafka.split(",")[0]) as client:
-            assert configure(client, {"share.auto.offset.reset": "earliest"}) == 0
-        members = [stack.enter_context(member(site.kafka, topic="input")) for _ in range(2)]
-
-        def has_seen_all():
-            for consumer in members:
-                records = {each.value().decode(): each.partition() for each in consumer.poll(0.1)}
-                assert confirmed.isdisjoint(records)
-                seen.update(records)
-                done = {key.partition for key, error in consumer.commit_sync().items() if not error}
-                confirmed.update(value for value, number in records.items() if number in done)
-            return seen == set(site.fed)
-
-        def progress():
-            for _ in range(5):
-                site.feed()
-            site.wait(has_seen_all, "every record")
-
-        site.kill_each_broker(progress)
-    assert len(confirmed) > len(seen) / 2
 
 
 def test_native_and_kafka_members_share_a_group(broker, client):

@@ -68,31 +68,6 @@ def values(broker: EmbeddedBroker, topic: str, isolation: Any = "committed") -> 
         return sorted(found)
 
 
-def test_committed_transactions_count_and_aborted_ones_do_not(broker: EmbeddedBroker) -> None:
-    writer = producer(broker)
-    for number in range(6):
-        writer.begin_transaction()
-        for partition in range(2):
-            writer.produce("out", b"%d.%d" % (number, partition), partition=partition)
-        if number % 3 == 1:
-            writer.flush(WAIT_S_MAX)
-            writer.abort_transaction(WAIT_S_MAX)
-        else:
-            writer.commit_transaction(WAIT_S_MAX)
-    expected = sorted(b"%d.%d" % (number, part) for number in (0, 2, 3, 5) for part in range(2))
-    assert values(broker, "out") == expected
-    assert len(values(broker, "out", "uncommitted")) == 12
-    reader = consumer(broker, "out")
-    found: list[bytes] = []
-    while len(found) < len(expected):
-        message = reader.poll(WAIT_S_MAX)
-        assert message is not None
-        assert not message.error()
-        found.append(message.value())
-    assert sorted(found) == expected
-    reader.close()
-
-
 def test_offsets_count_with_the_transaction(broker: EmbeddedBroker) -> None:
     with Producer(broker.address) as source:
         for number in range(20):

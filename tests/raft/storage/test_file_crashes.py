@@ -219,6 +219,35 @@ def test_power_cut_at_every_call_keeps_synced_data(seed: int) -> None:
             raise
 
 
+class KilledAtSync(SimulatedFileSystem):
+    """Once armed, kills the process between its next write and that write's sync."""
+
+    is_armed = False
+
+    def _sync(self, inode) -> None:
+        if self.is_armed:
+            self.is_armed = False
+            self.process_crash()
+            raise SystemExit
+        super()._sync(inode)
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_log_recovered_after_a_kill_survives_a_power_cut(seed: int) -> None:
+    """A server acknowledges the entries that it has recovered, so they must be durable."""
+    files = KilledAtSync(Random(seed))
+    workload = Workload(seed, files)
+    workload.run(0)
+    storage = workload.open()
+    workload.append(storage)
+    files.is_armed = True
+    with pytest.raises(SystemExit):
+        storage.sync()
+    assert read_log(workload.open()) == workload.log
+    files.power_cut()
+    assert read_log(workload.open()) == workload.log
+
+
 def test_power_cut_during_recovery_changes_nothing() -> None:
     seed = 11
     total = SimulatedFileSystem(Random(seed))

@@ -1,0 +1,1 @@
+"""One scenario for each guarantee, on every route; see docs/testing/guarantees.md."""
