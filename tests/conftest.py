@@ -37,6 +37,7 @@ if settings().derandomize:
 TESTS = Path(__file__).parent
 SLOW = {TESTS / name for name in (TESTS / "slow.txt").read_text(encoding="utf-8").split()}
 assert all(path.exists() for path in SLOW), "tests/slow.txt lists a missing file"
+TIER_MARKERS = {"real-time": "real_time", "mutant-search": "mutant_search"}
 STDERR, TIMEOUT_S = pytest.StashKey[int](), pytest.StashKey[float]()
 FAILURES_FILE = os.environ.pop("FAILED_TESTS_FILE", None)  # workers and nested runs must not write
 
@@ -44,8 +45,8 @@ FAILURES_FILE = os.environ.pop("FAILED_TESTS_FILE", None)  # workers and nested 
 def pytest_addoption(parser):
     parser.addoption(
         "--tier",
-        choices=("fast", "slow", "real-time"),
-        help="slow: the files in tests/slow.txt; real-time: the tests marked real_time",
+        choices=("fast", "slow", *TIER_MARKERS),
+        help="slow: the files in tests/slow.txt; real-time, mutant-search: the tests so marked",
     )
 
 
@@ -54,18 +55,18 @@ def pytest_ignore_collect(collection_path, config):
     tier = config.getoption("--tier")
     if not (tier and collection_path.match("test_*.py")):
         return None
-    if tier == "real-time":
-        return b"mark.real_time" not in collection_path.read_bytes() or None
+    if tier in TIER_MARKERS:
+        return f"mark.{TIER_MARKERS[tier]}".encode() not in collection_path.read_bytes() or None
     return (collection_path in SLOW) != (tier == "slow") or None
 
 
 def pytest_collection_modifyitems(config, items):
-    """Run the tests that are marked ``real_time`` in their own tier, and in no other."""
+    """Run the tests that have a tier's marker in that tier, and in no other."""
     if tier := config.getoption("--tier"):
         selected, others = [], []
         for item in items:
-            is_marked = item.get_closest_marker("real_time") is not None
-            (selected if is_marked == (tier == "real-time") else others).append(item)
+            marker = next(filter(item.get_closest_marker, TIER_MARKERS.values()), None)
+            (selected if marker == TIER_MARKERS.get(tier) else others).append(item)
         config.hook.pytest_deselected(items=others)
         items[:] = selected
 

@@ -25,6 +25,7 @@ def test_a_seed_repeats_exactly(monkeypatch):
         assert CombinedScenario(4, 1.0).run() == first
 
 
+@pytest.mark.mutant_search
 @pytest.mark.parametrize("message", FREQUENT, ids=lambda message: FREQUENT[message].name)
 def test_a_seeded_bug_fails_its_check(message, monkeypatch):
     monkeypatch.setattr(invariants_health, "LONG_S", 5.0)
@@ -33,5 +34,5 @@ def test_a_seeded_bug_fails_its_check(message, monkeypatch):
     assert first_failure(FREQUENT[message], message, range(first, 400, 8)) is not None
 
 
-def test_the_rare_bugs_can_be_injected():
-    assert all(map(changed_functions, RARE.values()))
+def test_the_bugs_can_be_injected():
+    assert all(map(changed_functions, (FREQUENT | RARE).values()))

@@ -29,6 +29,7 @@ def too_much(extents, expiry):
     return extents[-1].end_offset if expiry.excess_bytes else 0
 
 
+@pytest.mark.mutant_search
 @pytest.mark.parametrize(
     ("target", "bug", "finding"),
     [

@@ -85,14 +85,16 @@ def test_missed_deletion_invalidates_the_replay(replica: ReplicaLog) -> None:
     assert played(Replay(replica.store, log)) == ["b"]
 
 
+PLAYS_UNCOMMITTED = Mutant(
+    "plays-uncommitted",
+    "coordinators.replay",
+    "Replay.replay_committed",
+    "self._log.high_watermark",
+    "self._log.next_offset",
+    "a follower keeps what was truncated",
+)
+
+
 def test_replay_of_uncommitted_entries_is_detected(replica: ReplicaLog) -> None:
-    mutant = Mutant(
-        "plays-uncommitted",
-        "coordinators.replay",
-        "Replay.replay_committed",
-        "self._log.high_watermark",
-        "self._log.next_offset",
-        "a follower keeps what was truncated",
-    )
-    with injected(mutant), pytest.raises(AssertionError):
+    with injected(PLAYS_UNCOMMITTED), pytest.raises(AssertionError):
         test_only_committed_entries_are_replayed(replica)

@@ -63,6 +63,7 @@ def test_a_seed_repeats_exactly() -> None:
     assert GroupScenario(5, 2.0).run() == GroupScenario(5, 2.0).run()
 
 
+@pytest.mark.mutant_search
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
 def test_a_seeded_bug_is_found(mutant: Mutant) -> None:
     found = r"is read by|was answered|knows|nobody|lag|after the last trouble"

@@ -27,12 +27,15 @@ def test_routine_operation_runs_no_job_twice_at_once():
     assert min(counts["restart broker"], counts["move leader"], counts["deploy"]) > 0
 
 
+NO_GRACE = Mutant(
+    "no-grace", "queues.reclaim", "Holders.may_deliver", "not self._awaited", "True",
+    "twice at once",
+)  # fmt: skip
+
+
+@pytest.mark.mutant_search
 def test_a_leader_that_does_not_wait_for_holders_is_found():
-    mutant = Mutant(
-        "no-grace", "queues.reclaim", "Holders.may_deliver", "not self._awaited", "True",
-        "twice at once",
-    )  # fmt: skip
-    with injected(mutant), pytest.raises(CheckFailedError, match=mutant.effect):
+    with injected(NO_GRACE), pytest.raises(CheckFailedError, match=NO_GRACE.effect):
         run_routine_seeds()
 
 

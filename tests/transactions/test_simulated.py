@@ -36,6 +36,7 @@ def test_a_seed_repeats_exactly() -> None:
     assert CopyScenario(5, 2.0).run() == CopyScenario(5, 2.0).run()
 
 
+@pytest.mark.mutant_search
 def test_a_seeded_bug_is_found() -> None:
     symptoms = r"copies differ|a reader got|two readers differ"
     with injected(MUTANT), pytest.raises(CheckFailedError, match=symptoms):

@@ -47,6 +47,7 @@ def test_upgrade_and_rollback_succeed_under_faults(seed: int) -> None:
     assert outcome.acknowledged > 20
 
 
+@pytest.mark.mutant_search
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
 def test_a_seeded_bug_is_found(mutant: Mutant) -> None:
     with injected(mutant), pytest.raises(AssertionError, match=mutant.effect):

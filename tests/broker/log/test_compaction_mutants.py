@@ -5,9 +5,7 @@ from __future__ import annotations
 import pytest
 
 from streambus_broker.log.producers import SequenceError
-from tests.broker.log.test_compaction import (
-    test_replicas_that_clean_at_different_times_end_up_equal,
-)
+from tests.broker.log import test_compaction
 from tests.cluster.mutant_injection import injected
 from tests.support.seeded_bugs import Mutant
 
@@ -88,8 +86,9 @@ MUTANTS = [
 ]
 
 
+@pytest.mark.mutant_search
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
 def test_a_seeded_bug_is_found(mutant: Mutant) -> None:
     with injected(mutant), pytest.raises((AssertionError, SequenceError)):
         for seed in range(SEEDS_MAX):
-            test_replicas_that_clean_at_different_times_end_up_equal(seed)
+            test_compaction.test_replicas_that_clean_at_different_times_end_up_equal(seed)
