@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 import json
 import signal
 import struct
+import threading
+from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING
 
 import pytest
@@ -16,6 +19,7 @@ from streambus_migrate.clusters import open_clusters
 from streambus_migrate.dual_write import dual_write
 from streambus_migrate.errors import StoppedError
 from streambus_migrate.plan import read_plan
+from streambus_migrate.switching.hold import Registration
 from streambus_migrate.switching.reverse_copy import WriterFencedError
 from streambus_migrate.switching.rollback import open_reverse_copies
 from streambus_protocol import ProducerStamp, kafka
@@ -31,6 +35,7 @@ from streambus_protocol.kafka.messages.produce import (
 from tests.migrate.cluster import MigrationRunner, fill
 from tests.support.kafka_client import KafkaClient
 from tests.support.ports import free_ports
+from tests.support.waiting import wait_until
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -162,18 +167,65 @@ def test_rejected_acks_0_produce_closes_connection(
             client.receive_frame()
 
 
-def test_concurrent_cutover_closes_listener(
-    source: EmbeddedBroker, target: EmbeddedBroker, planned: MigrationRunner
-) -> None:
+def test_producers_behind_two_proxies_keep_writing_through_a_cutover(source, target, planned):
+    done = threading.Event()
+
+    def write(address, partition):
+        with KafkaClient(address) as client:
+            for number in itertools.count():
+                is_last = done.wait(0.05)
+                stamp = ProducerStamp(1000 + partition, 0, number)
+                fill(client, "t", partition, b"%d" % number, producer=stamp)
+                if is_last:
+                    return [b"%d" % each for each in range(number + 1)]
+        return []
+
     with (
-        pytest.raises(StoppedError, match="start dual-write again"),
-        dual_write(str(planned.plan), target.kafka_address or "") as address,
+        dual_write(str(planned.plan), target.address) as one,
+        dual_write(str(planned.plan), target.address) as other,
+        ThreadPoolExecutor() as pool,
+    ):
+        writers = [pool.submit(write, one, 0), pool.submit(write, other, 1)]
+        try:
+            read(target.address, 2)
+            for options in (("--dry-run",), ()):
+                planned.run("cutover", "--quiet", "0.3", *options)
+        finally:
+            done.set()
+        sent = [value for each in writers for value in each.result()]
+        for broker in (target, source):
+            assert [each[3] for each in read(broker.address, len(sent))] == sent
+
+
+def test_hold_of_a_killed_cutover_expires(planned):
+    plan = read_plan(str(planned.plan))
+
+    async def scenario():
+        async with open_clusters(plan) as clusters:
+            await clusters.checkpoints.put({f"holds/{plan.source_cluster}#killed": ["t"]})
+            proxy = Registration(clusters.checkpoints, plan)
+            return [await proxy.read_holds(now_s) for now_s in (100, 110, 120)]
+
+    assert asyncio.run(scenario()) == [{"t"}, {"t"}, set()]
+
+
+def test_metadata_comes_from_the_primary_and_a_rollback_ends_the_proxy(
+    source, target, planned, caplog
+):
+    planned.run("cutover", "--quiet", "0")
+    with (
+        pytest.raises(StoppedError),
+        dual_write(str(planned.plan), target.address) as address,
         KafkaClient(address) as client,
     ):
-        fill(client, "t", 0, b"1")
-        read(target.address, 1)
-        planned.run("cutover", "--quiet", "0.1")
+        for broker in (target, source):
+            with Admin(broker.address) as admin:
+                admin.alter_topic("t", partitions=3)
+            request = MetadataRequest((MetadataRequestTopic(name="t"),))
+            wait_until(lambda: len(client.ask(request, 9).topics[0].partitions) == 3)  # noqa: B023 - called in this round
+        planned.run("rollback")
         client.receive_frame()  # it ends with the connection
+    assert "the proxy closes" in caplog.text
 
 
 def test_killed_process_loses_no_record(

@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import asyncio
 from enum import StrEnum
 from typing import TYPE_CHECKING
 
 from streambus_client import Security
 from streambus_client.errors import (
+    BrokerError,
     TopicNotFoundError,
 )
-from streambus_protocol import BatchFlags, check_batch, iterate_batches
+from streambus_migrate.errors import StoppedError
+from streambus_protocol import BatchFlags, ErrorCode, check_batch, iterate_batches
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
@@ -17,6 +20,9 @@ if TYPE_CHECKING:
     from streambus_client import AsyncAdmin, AsyncImporter, TopicPartition
     from streambus_migrate.plan import Plan, PlannedTopic
     from streambus_protocol import BatchHeader
+
+
+_LEADER_ATTEMPTS, _LEADER_PAUSE_S = 300, 0.1
 
 
 class MigrationState(StrEnum):
@@ -94,6 +100,31 @@ async def read_batches(
                 batches.append((header, batch))
         start = min(stop, found.next_offset)
         yield batches, start
+
+
+async def wait_for_leader(importer: AsyncImporter, tp: TopicPartition, *, importing: bool) -> None:
+    """Wait until a partition's leader has applied a change of the setting ``importing``.
+
+    The check sends an empty import request, which the leader accepts only while the topic is
+    read-only for producers.
+
+    Raises:
+        StoppedError: The leader has not applied it in time.
+        ClientError: The target does not respond.
+    """
+    for _ in range(_LEADER_ATTEMPTS):
+        end, accepted = (await importer.position(tp)).next_offset, True
+        try:
+            await importer.append(tp, start=end, end=end)
+        except BrokerError as error:
+            if error.code != ErrorCode.TOPIC_NOT_IMPORTING:
+                raise
+            accepted = False
+        if accepted == importing:
+            return
+        await asyncio.sleep(_LEADER_PAUSE_S)
+    verb = "accepts" if importing else "rejects"
+    raise StoppedError(tp.topic, f"partition {tp.partition} still {verb} writes")
 
 
 def target_security() -> Security | None:

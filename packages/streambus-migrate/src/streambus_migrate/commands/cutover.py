@@ -115,9 +115,10 @@ def cutover(
 ) -> None:
     """Make the copied topics writable, and move their groups.
 
-    Stop the topics' producers and consumers first. The command copies and verifies the remaining
-    records, moves each group with all its topics, and ends the import. If a check fails, all
-    topics stay read-only. With --group and without --topic, only groups move.
+    First stop the topics' consumers, and the producers that do not use `dual-write`. The command
+    copies and verifies the remaining records, moves each group with all its topics, and ends the
+    import. If a check fails, all topics stay read-only. With --group and without --topic, only
+    groups move.
     """
 
     async def work() -> int:
@@ -189,8 +190,8 @@ def dual_write(
     """Give producers one address that writes to both clusters.
 
     Kafka is a topic's primary until `cutover`, and StreamBus afterwards. The secondary follows at
-    the same offsets; `status` shows its lag. Stop this command during a cutover: producers wait,
-    and resume when it restarts.
+    the same offsets; `status` shows its lag. During a cutover, the command holds requests, and
+    then sends them to StreamBus.
     """
 
     async def work() -> int:

@@ -2,7 +2,7 @@
 
 Each topic has a primary cluster. The secondary replicates the primary's log at the same offsets, so
 a crash neither loses nor duplicates records. `gateway` serves producers, `routing` forwards their
-batches, and `replication` replicates to the secondary.
+batches, `primaries` follows a cutover, and `replication` replicates to the secondary.
 
 ``dual_write`` runs the gateway inside an application.
 """

@@ -41,6 +41,8 @@ if TYPE_CHECKING:
     from streambus_migrate.dual_write.routing import Router
     from streambus_migrate.source.cluster import KafkaCluster
 
+    _Lookup = tuple[KafkaCluster, frozenset[str] | None]
+
 NODE_ID = 1
 _API_VERSIONS, _PRODUCE = 18, 0
 _KEY_TYPE_GROUP = 0
@@ -58,6 +60,8 @@ _MAX_VERSIONS = {
 _READ_BYTES = 256 * 1024
 _IN_FLIGHT_MAX = 100
 _CLOSE_TIMEOUT_S = 15.0
+_METADATA_WAIT_S = 2.0
+"""After this long, a cluster's last known metadata is served instead."""
 _PRODUCERS_ONLY = "this address is for producers: consumers read from one of the clusters"
 _NO_TRANSACTIONS = (
     "a transaction cannot span two clusters: connect this producer directly to one cluster"
@@ -79,7 +83,8 @@ class Gateway:
         self._notify = tell
         self._server: asyncio.Server | None = None
         self._advertised = ("", 0)
-        self._topics: dict[str, MetadataResponseTopic] = {}  # Kafka's latest metadata
+        self._topics: dict[str, MetadataResponseTopic] = {}  # the latest metadata
+        self._lookups: dict[_Lookup, asyncio.Task[bool]] = {}
         self._clients: set[asyncio.Task[None]] = set()
         self._connection_count = 0
 
@@ -116,9 +121,10 @@ class Gateway:
         """Stop taking requests, complete the pending ones, and close the connections."""
         if self._server is not None:
             self._server.close()
-        for task in self._clients:
+        tasks = [*self._clients, *self._lookups.values()]
+        for task in tasks:
             task.cancel()
-        await asyncio.gather(*self._clients, return_exceptions=True)
+        await asyncio.gather(*tasks, return_exceptions=True)
 
     async def _serve(
         self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, client: int
@@ -190,22 +196,17 @@ class Gateway:
         raise _UnsupportedApiError(f"it sends {kafka.APIS[header.api_key].name}; {_PRODUCERS_ONLY}")
 
     async def _handle_metadata(self, request: MetadataRequest, version: int) -> MetadataResponse:
-        """Return Kafka's topic metadata, with the gateway as the leader of every partition."""
+        """Return the primaries' metadata, with the gateway as the leader of every partition."""
         host, port = self._advertised
         brokers = (MetadataResponseBroker(NODE_ID, host, port),)
         names = None
         if request.topics or (request.topics is not None and version):
             names = [topic.name or "" for topic in request.topics]
-        try:
-            found = await self._source.topics(names)
-        except SourceError as error:  # StreamBus may be the primary, so keep serving
-            self._notify(str(error))
-            wanted = self._topics if names is None else names
-            found = {name: self._topics[name] for name in wanted if name in self._topics}
-            unknown = KafkaErrorCode.LEADER_NOT_AVAILABLE
-        else:
-            self._topics |= found
+        unknown = KafkaErrorCode.LEADER_NOT_AVAILABLE
+        if await self._refresh_topics(names):
             unknown = KafkaErrorCode.UNKNOWN_TOPIC_OR_PARTITION
+        wanted = self._topics if names is None else names
+        found = {name: self._topics[name] for name in wanted if name in self._topics}
         topics = [
             topic._replace(
                 partitions=tuple(
@@ -222,6 +223,37 @@ class Gateway:
             MetadataResponseTopic(unknown, name) for name in names or () if name not in found
         ]
         return MetadataResponse(0, brokers, self._source.cluster_id, NODE_ID, tuple(topics))
+
+    async def _refresh_topics(self, names: list[str] | None) -> bool:
+        """Ask the primaries of these topics, or of all; return whether they responded in time."""
+        primary = self._router.primary
+        named = self._router.target_topics if names is None else names
+        lookups: list[_Lookup] = [(self._source, None)] if names is None else []
+        lookups += [
+            (cluster, frozenset(name for name in named if primary(name) is cluster))
+            for cluster in set(map(primary, named))
+        ]
+        for lookup in lookups:
+            if lookup not in self._lookups:
+                self._lookups[lookup] = asyncio.create_task(self._look_up(*lookup))
+        if tasks := [self._lookups[lookup] for lookup in lookups]:
+            await asyncio.wait(tasks, timeout=_METADATA_WAIT_S)
+        return all(task.done() and task.result() for task in tasks)
+
+    async def _look_up(self, cluster: KafkaCluster, names: frozenset[str] | None) -> bool:
+        try:
+            found = await cluster.topics(names)
+        except SourceError as error:
+            self._notify(str(error))
+            return False
+        finally:
+            del self._lookups[cluster, names]
+        for name in names or {*self._topics, *found}:
+            if self._router.primary(name) is cluster:
+                self._topics.pop(name, None)
+                if name in found:
+                    self._topics[name] = found[name]
+        return True
 
     async def _init_producer_id(self, request: InitProducerIdRequest) -> InitProducerIdResponse:
         """Request a producer id from Kafka, so that only one cluster allocates producer ids."""

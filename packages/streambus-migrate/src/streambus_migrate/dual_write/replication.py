@@ -21,7 +21,7 @@ from streambus_migrate.switching.rollback import open_reverse_copies
 from streambus_migrate.target import MigrationState, fetch_migration_state
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Coroutine
+    from collections.abc import Callable, Collection, Coroutine
 
     from streambus_migrate.clusters import Clusters
     from streambus_migrate.plan import Plan, PlannedTopic
@@ -37,8 +37,6 @@ class Replicator:
     Args:
         clusters: Source and target.
         plan: The migration plan.
-        source_topics: Topics whose primary is Kafka.
-        target_topics: Topics whose primary is StreamBus.
         tell: Called with each message for the operator.
 
     Attributes:
@@ -49,14 +47,10 @@ class Replicator:
         self,
         clusters: Clusters,
         plan: Plan,
-        source_topics: list[PlannedTopic],
-        target_topics: list[PlannedTopic],
         tell: Callable[[str], None],
     ) -> None:
         self._clusters = clusters
         self._plan = plan
-        self._source_topics = source_topics
-        self._target_topics = target_topics
         self._notify = tell
         self.stopped: dict[str, str] = {}
         self._written: dict[tuple[str, int], asyncio.Event] = {}
@@ -66,22 +60,28 @@ class Replicator:
         if (event := self._written.get((topic, partition))) is not None:
             event.set()
 
-    async def run(self) -> None:
+    async def run(self, switched: Collection[str]) -> None:
         """Replicate until cancelled, retrying through cluster outages.
+
+        Args:
+            switched: The names of the topics whose primary is StreamBus.
 
         Raises:
             StoppedError: Kafka now has a different cluster id.
         """
+        topics = [each for each in self._plan.included_topics if each.name not in self.stopped]
         await run_concurrently(
-            self._copy_to_target(), *map(self._copy_topic_back, self._target_topics)
+            self._copy_to_target([each for each in topics if each.name not in switched]),
+            *(self._copy_topic_back(each) for each in topics if each.name in switched),
         )
 
-    async def _copy_to_target(self) -> None:
+    async def _copy_to_target(self, topics: list[PlannedTopic]) -> None:
         """Copy Kafka's new records; after an error, resume at the target's end offsets."""
-        while active := [each for each in self._source_topics if each.name not in self.stopped]:
+        while active := [each for each in topics if each.name not in self.stopped]:
             copier = Copier(self._clusters, self._plan, active, warn=self._notify)
             try:
                 await copier.run(until_caught_up=False)
+                return  # each topic is stopped or cut over
             except (SourceError, ClientError) as error:
                 await self._back_off(error)
             finally:

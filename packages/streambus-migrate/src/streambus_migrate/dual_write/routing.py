@@ -28,7 +28,7 @@ from streambus_protocol.kafka.messages.produce import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection
+    from collections.abc import Callable
 
     from streambus_migrate.source.cluster import KafkaCluster
 
@@ -49,22 +49,39 @@ class Router:
     Args:
         source: The client of the Kafka cluster.
         target: The client of StreamBus's Kafka listener.
+        wrote: Called with each partition that got records.
+
+    Attributes:
         target_topics: Names of the topics whose primary is StreamBus. Kafka is the primary of all
             others.
-        wrote: Called with each partition that got records.
+        held: Names of the topics whose requests wait; see `hold`.
     """
 
     def __init__(
         self,
         source: KafkaCluster,
         target: KafkaCluster,
-        target_topics: Collection[str],
         wrote: Callable[[str, int], None],
     ) -> None:
         self._source = source
         self._target = target
-        self._target_topics = target_topics
         self._on_produced = wrote
+        self._forwarding: dict[asyncio.Event, set[str]] = {}
+        self._hold_changed = asyncio.Event()
+        self.target_topics: set[str] = set()
+        self.held: set[str] = set()
+
+    def primary(self, topic: str) -> KafkaCluster:
+        """Return the cluster that gets a topic's batches."""
+        return self._target if topic in self.target_topics else self._source
+
+    async def hold(self, topics: set[str]) -> None:
+        """Hold the requests for exactly these topics, and wait for those already in flight."""
+        self.held = topics
+        self._hold_changed.set()
+        self._hold_changed.clear()
+        for done in [done for done, names in self._forwarding.items() if names & topics]:
+            await done.wait()
 
     async def produce(self, request: ProduceRequest, client: int) -> asyncio.Task[ProduceResponse]:
         """Forward a request, and return a task that produces the response.
@@ -76,6 +93,24 @@ class Router:
             request: A non-transactional produce request that names its topics.
             client: A number that identifies the producer's connection.
         """
+        names, done = {topic.name for topic in request.topic_data}, asyncio.Event()
+        while names & self.held:
+            await self._hold_changed.wait()
+
+        def finish(_: object = None) -> None:
+            del self._forwarding[done]
+            done.set()
+
+        self._forwarding[done] = names
+        try:
+            task = await self._forward(request, client)
+        except BaseException:
+            finish()
+            raise
+        task.add_done_callback(finish)
+        return task
+
+    async def _forward(self, request: ProduceRequest, client: int) -> asyncio.Task[ProduceResponse]:
         responses: Responses = {}
         in_flight = []
         for (cluster, node_id), parts in self._group_by_leader(request).items():
@@ -106,7 +141,7 @@ class Router:
     def _group_by_leader(self, request: ProduceRequest) -> dict[tuple[KafkaCluster, int], Parts]:
         found: dict[tuple[KafkaCluster, int], Parts] = {}
         for topic in request.topic_data:
-            cluster = self._target if topic.name in self._target_topics else self._source
+            cluster = self.primary(topic.name)
             for data in topic.partition_data:
                 leader, _ = cluster.leaders.get((topic.name, data.partition_index), (-1, -1))
                 found.setdefault((cluster, leader), {}).setdefault(topic.name, []).append(data)

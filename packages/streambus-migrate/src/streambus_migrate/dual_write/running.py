@@ -3,28 +3,26 @@
 from __future__ import annotations
 
 import asyncio
-from contextlib import asynccontextmanager, contextmanager, suppress
+import logging
+from contextlib import AsyncExitStack, asynccontextmanager, contextmanager, suppress
 from typing import TYPE_CHECKING, NamedTuple
 
-from streambus_client.errors import ClientError
 from streambus_migrate.clusters import open_clusters
 from streambus_migrate.dual_write.gateway import Gateway
-from streambus_migrate.dual_write.replication import Replicator, run_concurrently
+from streambus_migrate.dual_write.primaries import Primaries
+from streambus_migrate.dual_write.replication import Replicator
 from streambus_migrate.dual_write.routing import Router
 from streambus_migrate.errors import StoppedError
 from streambus_migrate.plan import read_plan
 from streambus_migrate.source.access import read_security_config
 from streambus_migrate.source.cluster import KafkaCluster
-from streambus_migrate.target import MigrationState, fetch_migration_state
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Iterator
 
-    from streambus_migrate.clusters import Clusters
-    from streambus_migrate.plan import Plan, PlannedTopic
+    from streambus_migrate.plan import Plan
 
-_POLL_INTERVAL_S = 1.0
-_PRIMARY_BY_STATE = {MigrationState.COPYING: "Kafka", MigrationState.SWITCHED: "StreamBus"}
+_logger = logging.getLogger("streambus.migrate")
 
 
 class RunningGateway(NamedTuple):
@@ -32,7 +30,7 @@ class RunningGateway(NamedTuple):
 
     Attributes:
         address: ``host:port`` for producers.
-        decides: Each topic's primary cluster, ``Kafka`` or ``StreamBus``.
+        decides: Each topic's primary cluster at the start, ``Kafka`` or ``StreamBus``.
         follower: Replicates each topic to its secondary cluster.
         ended: Completes with the error that closes the gateway.
     """
@@ -63,73 +61,41 @@ async def run_gateway(
         tell: Called with each message for the operator.
 
     Raises:
-        StoppedError: A topic is not a copy made by this plan, or was cut over while the gateway was
-            running.
+        StoppedError: A topic is not a copy made by this plan, or was rolled back while the gateway
+            was running.
         SourceError, ClientError: One of the clusters does not respond, or refuses the caller.
         OSError: The address cannot be bound.
     """
-    async with open_clusters(plan) as clusters, target:
-        states = {
-            topic.name: await _load_state(clusters, plan, topic) for topic in plan.included_topics
-        }
-        source_topics = [
-            topic for topic in plan.included_topics if states[topic.name] is MigrationState.COPYING
-        ]
-        target_topics = [
-            topic for topic in plan.included_topics if states[topic.name] is MigrationState.SWITCHED
-        ]
-        names = {topic.name for topic in target_topics}
-        await target.topics(names)
-        follower = Replicator(clusters, plan, source_topics, target_topics, tell)
-        gateway = Gateway(
-            clusters.source, Router(clusters.source, target, names, follower.on_produced), tell
-        )
+    async with open_clusters(plan) as clusters, target, AsyncExitStack() as cleanup:
+        await target.topics(())
+        follower = Replicator(clusters, plan, tell)
+        router = Router(clusters.source, target, follower.on_produced)
+        watcher = Primaries(clusters, plan, target, router, tell)
+        cleanup.push_async_callback(watcher.close)
+        await watcher.poll()
+        gateway = Gateway(clusters.source, router, tell)
         address = await gateway.listen(*listen, advertised)
 
         async def follow() -> None:
             try:
-                await run_concurrently(follower.run(), _watch_primaries(clusters, plan, states))
+                await watcher.follow(follower)
+            except StoppedError as error:
+                tell(f"the proxy closes: {error}")
+                raise
             finally:
                 await gateway.close()
 
         ended = asyncio.create_task(follow())
-        primaries = {name: _PRIMARY_BY_STATE[state] for name, state in states.items()}
+        primaries = {
+            topic.name: "StreamBus" if topic.name in router.target_topics else "Kafka"
+            for topic in plan.included_topics
+        }
         try:
             yield RunningGateway(address, primaries, follower, ended)
         finally:
             ended.cancel()
             with suppress(asyncio.CancelledError):
                 await ended
-
-
-async def _load_state(clusters: Clusters, plan: Plan, topic: PlannedTopic) -> MigrationState:
-    """Determine a topic's primary cluster.
-
-    Raises:
-        StoppedError: This plan does not migrate the topic, or has not created it yet.
-        ClientError: The target does not respond.
-    """
-    state = await fetch_migration_state(clusters.admin, plan, topic)
-    if state not in _PRIMARY_BY_STATE:
-        raise StoppedError(topic.name, state.blocker)
-    return state
-
-
-async def _watch_primaries(
-    clusters: Clusters, plan: Plan, states: dict[str, MigrationState]
-) -> None:
-    """Stop the gateway if a topic's primary changes, since records would be misrouted.
-
-    Raises:
-        StoppedError: A topic's primary has changed.
-    """
-    while True:
-        await asyncio.sleep(_POLL_INTERVAL_S)
-        with suppress(ClientError):  # an unreachable target cannot be changed either
-            for topic in plan.included_topics:
-                if await _load_state(clusters, plan, topic) != states[topic.name]:
-                    problem = "it was cut over or rolled back meanwhile: start dual-write again"
-                    raise StoppedError(topic.name, problem)
 
 
 @contextmanager
@@ -139,7 +105,8 @@ def dual_write(plan_file: str, target_kafka: str, target_config: str = "") -> It
         with dual_write("plan.toml", "streambus:9094") as address:
             producer = KafkaProducer(bootstrap_servers=address)
 
-    The gateway runs in a thread, and accepts only producers on this machine.
+    The gateway runs in a thread, and accepts only producers on this machine. Its messages go to the
+    logger ``streambus.migrate``.
 
     Args:
         plan_file: The plan file written by `migrate plan`.
@@ -157,7 +124,7 @@ def dual_write(plan_file: str, target_kafka: str, target_config: str = "") -> It
     from anyio.from_thread import start_blocking_portal
 
     target = KafkaCluster(target_kafka, read_security_config(target_config))
-    running = run_gateway(read_plan(plan_file), target)
+    running = run_gateway(read_plan(plan_file), target, tell=_logger.warning)
     with (
         start_blocking_portal() as portal,
         portal.wrap_async_context_manager(running) as gateway,

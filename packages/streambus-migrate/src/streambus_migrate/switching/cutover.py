@@ -5,6 +5,9 @@
 3. Apply Kafka's current settings, and move each group with its offsets on all its topics.
 4. Make the selected topics writable.
 
+If dual-write proxies are running, step 2 runs twice: they hold their requests only from the second
+pass on.
+
 A failed check leaves every topic read-only. Repeating an interrupted cutover finishes it.
 """
 
@@ -28,8 +31,9 @@ from streambus_migrate.source.groups import (
 )
 from streambus_migrate.source.inventory import LATEST, high_watermarks, list_offsets
 from streambus_migrate.switching.groups import ACTIVE, MOVED, move_group
+from streambus_migrate.switching.hold import Hold
 from streambus_migrate.switching.problems import Problems
-from streambus_migrate.target import MigrationState, fetch_migration_state
+from streambus_migrate.target import MigrationState, fetch_migration_state, wait_for_leader
 from streambus_migrate.topics import sync_settings
 
 if TYPE_CHECKING:
@@ -65,6 +69,7 @@ class Cutover:
         self._notify = functools.cache(tell)  # checks run twice, but report each fact once
         self._dry_run = dry_run
         self._problems = Problems()
+        self._hold = Hold(clusters.checkpoints, plan, tell)
         self._planned = {topic.name: topic for topic in plan.included_topics}
         self._states: dict[str, MigrationState] = {}  # of the selected and the groups' topics
         self._opening: list[PlannedTopic] = []
@@ -96,11 +101,15 @@ class Cutover:
                 self._opening.append(topic)
         await report_share_groups(self._clusters.source, self._notify)
         watch = functools.partial(self._watch_source, quiet_s)
-        await self._run_steps(self._check, watch, self._copy, self._verify)
-        if not self._dry_run:
-            await self._run_steps(
-                self._check_source_idle, self._sync_settings, self._move_groups, self._open_topics
-            )
+        await self._check()
+        if self._dry_run:
+            await self._run_steps(watch, self._copy, self._verify)
+        elif self._opening and self._hold.has_proxies:
+            await self._run_steps(self._copy, self._verify)
+        if not (self._dry_run or self._problems):
+            async with self._hold.holding([topic.name for topic in self._opening]):
+                await self._run_steps(watch, self._copy, self._verify, self._check_source_idle)
+                await self._run_steps(self._sync_settings, self._move_groups, self._open_topics)
         return self._problems
 
     async def _run_steps(self, *steps: Callable[[], Awaitable[None]]) -> None:
@@ -212,7 +221,10 @@ class Cutover:
         ends = await high_watermarks(source, self._partitions)
         written = {name for (name, _), _ in ends.items() - self._end_offsets.items()}
         for name in sorted(written):
-            self._refuse(name, "producers still write to the source: stop them first")
+            if self._dry_run and self._hold.has_proxies:
+                self._notify(f"{name}: still gets records; all its producers must use dual-write")
+            else:
+                self._refuse(name, "producers still write to the source: stop them first")
         for (name, number), offset in stable.items():
             if offset < ends[name, number] and name not in written:
                 self._refuse(  # committed records may lie beyond it, and cannot be read yet
@@ -268,11 +280,14 @@ class Cutover:
                 return
             checkpoints[partition_key(log.topic_id, tp[1])] = asdict(Checkpoint(end, end, end))
         await clusters.checkpoints.put(checkpoints)
+        await self._hold.confirm()
         await self._check_topics_idle()
         if self._problems:
             return
         for topic in self._opening:
             await clusters.admin.alter_topic(topic.name, config=_WRITABLE)
             self.switched.append(topic)
+        for tp in self._partitions if self._hold.has_proxies else ():
+            await wait_for_leader(clusters.importer, tp, importing=False)
         for topic in self._opening:
             self._notify(f"{topic.name}: cut over; start its producers and consumers on the target")

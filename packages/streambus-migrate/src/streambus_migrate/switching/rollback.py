@@ -8,12 +8,11 @@ Imported records therefore never return to their source.
 
 from __future__ import annotations
 
-import asyncio
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 from streambus_client import TopicPartition
-from streambus_client.errors import BrokerError, NotAllowedError
+from streambus_client.errors import NotAllowedError
 from streambus_migrate.checking.groups import target_offsets
 from streambus_migrate.checking.verifier import verify_tail
 from streambus_migrate.errors import StoppedError
@@ -28,9 +27,14 @@ from streambus_migrate.source.producer import check_may_write
 from streambus_migrate.switching.groups import OffsetChanges, compare_offsets, describe_ahead
 from streambus_migrate.switching.problems import Problems
 from streambus_migrate.switching.reverse_copy import ReverseCopy
-from streambus_migrate.target import MigrationState, fetch_migration_state, rollback_marker
+from streambus_migrate.target import (
+    MigrationState,
+    fetch_migration_state,
+    rollback_marker,
+    wait_for_leader,
+)
 from streambus_migrate.topics import read_source_settings
-from streambus_protocol import SHARE_KIND, ErrorCode
+from streambus_protocol import SHARE_KIND
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -40,7 +44,6 @@ if TYPE_CHECKING:
 
 MOVED_BACK, ACTIVE_IN_SOURCE = "moved back", "has members in the source: stop them, and repeat this"
 _RETENTION_SETTINGS = ("cleanup_policy", "retention_bytes", "retention_ms")
-_FENCE_ATTEMPTS, _FENCE_PAUSE_S = 300, 0.1
 
 
 async def open_reverse_copies(clusters: Clusters, topic: PlannedTopic) -> list[ReverseCopy]:
@@ -186,7 +189,7 @@ class Rollback:
         return True
 
     async def _roll_back_partition(self, copy: ReverseCopy, epoch: int) -> dict[str, Any]:
-        await self._fence(copy.tp)
+        await wait_for_leader(self._clusters.importer, copy.tp, importing=True)
         copied = await copy.copy_back(epoch, accept_loss=self._accept_loss)
         if copy.checkpoint.position < copy.log.next_offset:
             raise StoppedError(
@@ -198,25 +201,6 @@ class Rollback:
             "brought back": copied,
             "source end": copy.checkpoint.source_end,
         }
-
-    async def _fence(self, tp: TopicPartition) -> None:
-        """Wait until the partition's leader on the target rejects writes from producers.
-
-        The check sends an empty import request, which the leader accepts only once the topic is
-        read-only for producers.
-        """
-        importer = self._clusters.importer
-        for _ in range(_FENCE_ATTEMPTS):
-            end = (await importer.position(tp)).next_offset
-            try:
-                await importer.append(tp, start=end, end=end)
-            except BrokerError as error:
-                if error.code != ErrorCode.TOPIC_NOT_IMPORTING:
-                    raise
-                await asyncio.sleep(_FENCE_PAUSE_S)
-            else:
-                return
-        raise StoppedError(tp.topic, f"partition {tp.partition} still accepts writes")
 
     async def move_groups(self) -> list[dict[str, Any]]:
         """Commit each group's offsets on all its topics in Kafka; skip active groups."""
