@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from streambus_broker import EmbeddedBroker
 from tests.broker.conftest import config_for
-from tests.migrate.cluster import run
+from tests.migrate.cluster import MigrationRunner, run
 from tests.migrate.registry import FakeRegistry, running_registry
 from tests.schemas.conftest import RestClient
 from tests.schemas.test_api import record
@@ -38,7 +38,7 @@ def test_migration_keeps_ids_versions_references_and_deletions(rest: RestClient)
     assert rest.get("/schemas/ids/700")["schema"] == '"string"'
     assert rest.get("/schemas/ids/802")["schema"] == json.dumps(record("a"), indent=1)
     assert rest.get("/config/orders-value") == {"compatibilityLevel": "FULL"}
-    assert rest.register_ok("new", record("new")) == 901
+    assert rest.register_ok("new", record("new")) == 2_000_000
     assert rest.register_ok("orders-value", order, "JSON", references=uses) == 300
 
 
@@ -61,8 +61,8 @@ def test_legacy_schemas_are_migrated(tmp_path: Path) -> None:
         asked = {"schema": json.dumps(corrected | {"fields": fields})}
         assert rest.call("POST", "/compatibility/subjects/legacy/versions/1", asked).code == 42201
         uses = [{"name": "db-1.shop.Value", "subject": "legacy", "version": 1}]
-        assert rest.register_ok("user", ["null", "db-1.shop.Value"], references=uses) == 41
-        assert rest.register_ok("legacy", corrected) == 42
+        assert rest.register_ok("user", ["null", "db-1.shop.Value"], references=uses) == 2_000_000
+        assert rest.register_ok("legacy", corrected) == 2_000_001
 
 
 def test_rules_and_metadata_are_copied_and_lost_configuration_is_reported(tmp_path: Path) -> None:
@@ -89,3 +89,21 @@ def test_rules_and_metadata_are_copied_and_lost_configuration_is_reported(tmp_pa
         source.configs["cards"] = {"overrideRuleSet": contract["ruleSet"]}
         run("schemas", "--from", address, "--to", rest.url)
         assert rest.get("/config/cards")["overrideRuleSet"] == contract["ruleSet"]
+
+
+def test_registries_never_share_an_id_through_cutover_and_rollback(tmp_path):
+    with (
+        EmbeddedBroker(config_for(tmp_path / "old", http="127.0.0.1:0")) as source,
+        EmbeddedBroker(config_for(tmp_path / "new", http="127.0.0.1:0")) as target,
+    ):
+        old, new = RestClient(source.http_address), RestClient(target.http_address)
+        move, ids = MigrationRunner(tmp_path, source.address, target.address), []
+        registries = ("--registry", old.url, "--target-registry", new.url)
+        move.make_plan()
+        for command in (("cutover", "--quiet", "0"), ("rollback",)) * 2:
+            move.run(*command, *registries)
+            for rest in (old, new):
+                ids.append(rest.register_ok(f"s{len(ids)}", record(f"f{len(ids)}")))
+        assert len(set(ids)) == 8
+        assert "2 versions of schemas are not copied" in move.run("verify", *registries, code=8)
+        assert new.call("PUT", "/schemas/next-id", {"avoid": "1"}).code == 400

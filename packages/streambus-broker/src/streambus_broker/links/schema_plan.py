@@ -11,12 +11,12 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from streambus_broker.controller.schemas import ID_MAX
 from streambus_broker.links.planner import matches
+from streambus_broker.schemas.id_ranges import RANGE_IDS, next_local_id
 from streambus_broker.schemas.permissions import topic_of
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Mapping, Sequence
+    from collections.abc import Mapping, Sequence
 
     from streambus_broker.controller.schemas import Schemas, VersionRecord
     from streambus_broker.schemas.contents import SubmittedSchema
@@ -24,27 +24,13 @@ if TYPE_CHECKING:
     Versions = Mapping[tuple[str, int], SubmittedSchema]
     """Schemas of the source, by subject and version."""
 
-RANGE_IDS = 1_000_000
-"""The size of a schema id range; linked clusters allocate their ids from different ranges."""
-
-
-def next_local_id(schemas: Schemas, source_ids: Collection[int], *, is_greater: bool) -> int:
-    """The next id for this cluster's own schemas.
-
-    Args:
-        schemas: This cluster's registry.
-        source_ids: The ids that the source is known to use.
-        is_greater: Whether this cluster's id sorts after the source's. This selects odd or even id
-            ranges, so two clusters that copy each other never choose the same range.
-    """
-    next_id = schemas.next_id
-    new = [each for each in source_ids if each not in schemas.records]
-    if next_id >= RANGE_IDS and all(abs(each - next_id) >= RANGE_IDS // 2 for each in new):
-        return next_id
-    highest = max(next_id, *source_ids, *schemas.records, 0)
-    number = highest // RANGE_IDS + 2
-    first = (number + (number + is_greater) % 2) * RANGE_IDS
-    return first if first + RANGE_IDS <= ID_MAX else next_id
+__all__ = [
+    "RANGE_IDS",
+    "find_local_version",
+    "next_local_id",
+    "select_versions",
+    "to_local_schema",
+]
 
 
 def select_versions(versions: Versions, topics: Sequence[str]) -> list[tuple[str, int]]:

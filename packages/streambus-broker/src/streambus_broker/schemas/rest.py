@@ -15,9 +15,11 @@ from typing import TYPE_CHECKING, Any
 
 from streambus_broker.config.features import Feature
 from streambus_broker.controller.commands import ChangeSchemas
+from streambus_broker.controller.schemas import ID_MAX
 from streambus_broker.errors import SchemaError
 from streambus_broker.schemas import changes, config, contents, inheritance
 from streambus_broker.schemas.contents import KINDS, LATEST, parse_schema_request
+from streambus_broker.schemas.id_ranges import next_local_id
 from streambus_broker.schemas.permissions import FORBIDDEN, Permissions
 from streambus_broker.schemas.registry import ChangeContext
 from streambus_protocol import NamedTuple
@@ -134,6 +136,8 @@ class _RequestHandler:
         match request.method, request.path:
             case "GET", ("schemas", "types"):
                 return list(KINDS)
+            case "GET" | "PUT", ("schemas", "next-id"):
+                return await self._handle_next_id()
             case "GET", ("contexts",):
                 return ["."]
             case "GET", ("schemas",):
@@ -349,6 +353,23 @@ class _RequestHandler:
             if version.schema_id == schema_id and self._permissions.allows("describe", subject):
                 return self._version_json(subject, version)
         return {"id": schema_id}
+
+    async def _handle_next_id(self) -> dict[str, int]:
+        """Report the next id; ``PUT {"avoid": ID}`` first leaves that id's range. An extension."""
+        self._permissions.check_cluster("operate")
+        if self._request.method == "GET":
+            return {"id": self._registry.schemas.next_id}
+        avoid = self._parse_body().get("avoid")
+        if type(avoid) is not int or not 0 < avoid <= ID_MAX:
+            raise SchemaError(400, "avoid must be the next schema id of another registry")
+
+        def decide(schemas: Schemas) -> tuple[ChangeSchemas | None, int]:
+            next_id = next_local_id(schemas, [avoid], is_greater=False)
+            change = ChangeSchemas(schemas.revision, next_id=next_id)
+            return None if next_id == schemas.next_id else change, next_id
+
+        context = self._change_context("reserve_schema_ids", avoid=avoid)
+        return {"id": await self._registry.apply_change(context, decide)}
 
     async def _delete(self, subject: str, version: int | None) -> Any:
         self._permissions.check("manage", subject)

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from streambus_client.inputs import options
+from streambus_migrate.commands.schemas import SourceRegistry, TargetRegistry, include_schemas
 from streambus_migrate.commands.terminal import (
     EXIT_CHECK_FAILED,
     EXIT_PARTIAL,
@@ -374,6 +375,8 @@ def verify(
     ] = "",
     output_format: Format = OutputFormat.TABLE,
     yes: Annotated[bool, typer.Option("--yes", "-y", help="Overwrite the report.")] = False,
+    registry: SourceRegistry = "",
+    target_registry: TargetRegistry = "",
 ) -> None:
     """Compare copied records and group offsets with the source.
 
@@ -391,6 +394,7 @@ def verify(
         from streambus_migrate.plan import read_plan
 
         migration = read_plan(plan_file)
+        missing_schemas = include_schemas(registry, target_registry, dry_run=True)
         chosen_topics = migration.select_topics(only or [])
         async with open_clusters(migration) as clusters:
             results, left = [], []
@@ -418,6 +422,6 @@ def verify(
                 print_message(f"group {group['group']}: {'; '.join(group['behind'][:3])}")
         for line in left:
             print_message(line)
-        return 0 if found["holds"] and not left else EXIT_CHECK_FAILED
+        return 0 if found["holds"] and not (left or missing_schemas) else EXIT_CHECK_FAILED
 
     run(work())

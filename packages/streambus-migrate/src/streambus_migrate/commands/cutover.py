@@ -12,6 +12,7 @@ import typer
 
 from streambus_client.inputs import options
 from streambus_migrate.commands.copy import Format, PlanFile, Topics, run, show, show_tables
+from streambus_migrate.commands.schemas import SourceRegistry, TargetRegistry, include_schemas
 from streambus_migrate.commands.terminal import (
     EXIT_CHECK_FAILED,
     EXIT_PARTIAL,
@@ -112,6 +113,8 @@ def cutover(
     dry_run: Annotated[
         bool, typer.Option("--dry-run", help="Only run the checks; change nothing.")
     ] = False,
+    registry: SourceRegistry = "",
+    target_registry: TargetRegistry = "",
 ) -> None:
     """Make the copied topics writable, and move their groups.
 
@@ -129,6 +132,7 @@ def cutover(
 
         plan = read_plan(plan_file)
         topics = () if only_groups and not only else plan.select_topics(only or [])
+        include_schemas(registry, target_registry, dry_run=dry_run)
         async with open_clusters(plan) as clusters:
             change = Cutover(clusters, plan, print_message, dry_run=dry_run)
             problems = await change.run(topics, only_groups or (), quiet_s)
@@ -139,6 +143,8 @@ def cutover(
             print_message(f"{problem}; it is not cut over")
         if problems and len(topics) > 1:
             print_message("no topic was switched; --topic selects those that may switch alone")
+        if not (dry_run or problems):  # producers may have registered more until the switch
+            include_schemas(registry, target_registry, dry_run=False)
         if dry_run and not (problems or stranded):
             print_message("all checks have passed; nothing was changed")
         return EXIT_PARTIAL if problems else EXIT_CHECK_FAILED if stranded else 0
@@ -239,6 +245,8 @@ def rollback(
         bool, typer.Option("--accept-loss", help="Skip records that the target has deleted.")
     ] = False,
     output_format: Format = OutputFormat.TABLE,
+    registry: SourceRegistry = "",
+    target_registry: TargetRegistry = "",
 ) -> None:
     """Roll back to Kafka, including all records written since the cutover.
 
@@ -252,6 +260,7 @@ def rollback(
         from streambus_migrate.switching.rollback import MOVED_BACK, Rollback
 
         plan, moved = read_plan(plan_file), []
+        include_schemas(target_registry, registry, dry_run=True)
         async with open_clusters(plan) as clusters:
             back = Rollback(clusters, plan, print_message, accept_loss=accept_loss)
             await back.check(plan.select_topics(only or []))
@@ -259,6 +268,7 @@ def rollback(
             if back.problems:
                 print_message("nothing was changed; --topic selects topics to roll back alone")
             elif not dry_run:
+                include_schemas(target_registry, registry, dry_run=False)
                 rows, moved = await back.copy_back(), await back.move_groups()
         for problem in back.problems:
             print_message(str(problem))

@@ -1,19 +1,19 @@
 """Copy schemas with their ids and versions, so that stored records can still be read.
 
 Records refer to schemas by id. If an id belongs to a different schema in the target, the copy stops
-before writing anything.
+before writing anything. To prevent that, the two registries get separate ranges for new ids.
 """
 
 from __future__ import annotations
 
 import json
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from streambus_migrate.errors import RegistryError
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping
+    from collections.abc import Callable, Iterable, Mapping
 
     from streambus_migrate.schemas.registry import Registry
 
@@ -24,6 +24,7 @@ _KNOWN_FIELDS = frozenset(
 _GENERATED_FIELDS = frozenset({"guid", "ts"})
 """Fields that each registry assigns itself: they are neither copied nor compared."""
 _EXIT_NOT_ALLOWED = 4
+_NEXT_ID = ("schemas", "next-id")
 
 
 class SchemaVersion(NamedTuple):
@@ -136,8 +137,33 @@ def missing_versions(
     return missing
 
 
-def copy_schemas(source: Registry, target: Registry) -> tuple[int, int]:
+def count_missing(source: Registry, target: Registry) -> int:
+    """Count the versions that `copy_schemas` would copy; raises as it does."""
+    return len(missing_versions(read_versions(source), read_versions(target), target.name))
+
+
+def _reserve_ids(registry: Registry, other: Registry, known: Iterable[SchemaVersion]) -> str:
+    """Make a StreamBus registry avoid the ids of another, which has the ``known`` versions.
+
+    Returns:
+        Why it could not; empty on success.
+    """
+    avoid = max((entry.id for entry in known), default=0) + 1
+    with suppress(RegistryError, KeyError, TypeError):  # only StreamBus reports its next id
+        avoid = max(avoid, other.get(*_NEXT_ID)["id"])
+    try:
+        reserved = registry.modify("PUT", *_NEXT_ID, body={"avoid": avoid})
+    except RegistryError as error:
+        return str(error)
+    return "no range of ids is free" if reserved == {"id": avoid} else ""
+
+
+def copy_schemas(
+    source: Registry, target: Registry, warn: Callable[[str], None] = lambda _: None
+) -> tuple[int, int]:
     """Copy the missing schema versions, then compare both registries.
+
+    ``warn`` is called if neither registry can reserve a range of ids.
 
     Returns:
         How many versions were copied, and how many the source has in total.
@@ -154,6 +180,7 @@ def copy_schemas(source: Registry, target: Registry) -> tuple[int, int]:
         for entry in reversed(sort_by_dependency(source_versions))
         if entry.deleted and (entry.subject, entry.version) not in soft_deleted
     ]
+    _reserve_ids(target, source, source_versions)
     with ExitStack() as modes:
         for subject in dict.fromkeys(entry.subject for entry in (*missing, *to_delete)):
             before = target.find("mode", subject)
@@ -163,6 +190,10 @@ def copy_schemas(source: Registry, target: Registry) -> tuple[int, int]:
             target.modify("POST", "subjects", entry.subject, "versions", body=_request_body(entry))
         for entry in to_delete:
             target.modify("DELETE", "subjects", entry.subject, "versions", entry.version)
+    # An import of higher ids moves the target into the source's range, so reserve again.
+    refusal = _reserve_ids(target, source, source_versions)
+    if refusal and _reserve_ids(source, target, (*source_versions, *target_versions)):
+        warn(f"register new schemas in only one registry, as both assign the same ids: {refusal}")
     problems = _copy_configs(source, target, {entry.subject for entry in source_versions})
     _verify(source_versions, target)
     if problems:
