@@ -254,6 +254,7 @@ from streambus_protocol._messages.links import (
 )
 from streambus_protocol._messages.queues import (
     ABANDONED,
+    CAPPED_RELEASE,
     DELIVER_AT_HEADER,
     NEW_QUEUE_RETRIES,
     QUEUE_KIND,
@@ -397,6 +398,7 @@ __all__ = [
     "AUDIT_START",
     "BATCH_BYTES_MAX",
     "BATCH_HEADER_BYTES",
+    "CAPPED_RELEASE",
     "COMPACTED_TO",
     "COORDINATION_PARTITIONS",
     "COORDINATION_TOPIC",

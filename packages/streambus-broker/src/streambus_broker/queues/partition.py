@@ -28,8 +28,10 @@ from streambus_broker.queues.scanner import LogScanner
 from streambus_broker.queues.state import QueueState, lock_lost_error
 from streambus_broker.queues.state_store import SUCCESS
 from streambus_broker.queues.state_writer import StateWriter
+from streambus_broker.queues.waits import fit_wait_ms
 from streambus_protocol import (
     ABANDONED,
+    CAPPED_RELEASE,
     AcknowledgeType,
     ErrorCode,
     ListJobsResponse,
@@ -56,7 +58,7 @@ _LOOKAHEAD_RECORDS = 1_000
 """Without fetches, the cursor advances until this many records are available."""
 _TIMER_S_MIN, _TIMER_S_MAX = 0.001, 60.0
 _CONFIRM_S = 10.0
-_TYPES = frozenset(map(int, AcknowledgeType))
+_TYPES = frozenset(map(int, AcknowledgeType)) | {CAPPED_RELEASE}
 _UNSTORED = frozenset({AcknowledgeType.RENEW, AcknowledgeType.RETURN})
 
 
@@ -99,6 +101,7 @@ class SharePartition:
         self._timer: tuple[float, asyncio.TimerHandle] | None = None
         self._new_records: DelayedFetch | None = None
         self._oldest = -1, -1  # the first unfinished offset, and its timestamp
+        self._aged = 0, -math.inf  # the offset that `_left_ms` has read last, and its timestamp
         self._tasks: list[asyncio.Task[None]] = []
         self._spawn(lambda: self._load(create=create))
 
@@ -177,6 +180,7 @@ class SharePartition:
             self._settings.for_queue(part.kind),
             part.progress,
             lambda *ends: self._scanner.count_empty(*ends),
+            self._fit_wait_ms,
         )
         self._holders = Holders(part.holders)
         self.writer = StateWriter(node, self._replica, store, self.owner, state, self._holders)
@@ -422,21 +426,32 @@ class SharePartition:
             raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
         if ack.delay_ms != -1 and (ack.type, ack.delay_ms) != (AcknowledgeType.RELEASE, ABANDONED):
             kept_ms = self._log.settings.age_ms_max - 1
-            if 0 < ack.delay_ms <= kept_ms < math.inf:
-                kept_ms -= self._age_ms(ack.start)
+            if 0 < ack.delay_ms <= kept_ms and ack.type != CAPPED_RELEASE:
+                kept_ms = self._left_ms(ack.start, ack.delay_ms)
             limit_ms = max(0, min(DELAY_MS_MAX, kept_ms))
             if not 0 <= ack.delay_ms <= limit_ms:
                 detail = f"the delay is {ack.delay_ms} ms; the topic's retention allows {limit_ms}"
                 raise RefusedError(ErrorCode.INVALID_DELAY, detail)
 
-    def _age_ms(self, offset: int) -> int:
-        """A record's age as retention counts it; 0 if it cannot be read now."""
-        with suppress(StorageError, RemotePendingError, RemoteReadError):
-            if (
-                batch := self._reader.batch_from(offset, min(offset + 1, self.state.cursor))
-            ) is not None:
-                return max(0, self._context.failure_time_ms() - batch.retention_timestamp_ms)
-        return 0
+    def _left_ms(self, offset: int, wanted_ms: int) -> float:
+        """A record's remaining retention, or a lower bound of it that covers ``wanted_ms``.
+
+        The record counts as new if it cannot be read now, or while retention is paused.
+        """
+        kept_ms, now_ms = self._log.settings.age_ms_max - 1, self._node.time.earliest_ms()
+        if now_ms is None or kept_ms == math.inf:
+            return kept_ms
+        known, timestamp_ms = self._aged  # later records expire no earlier
+        if offset < known or timestamp_ms + kept_ms < now_ms + wanted_ms:
+            timestamp_ms = now_ms
+            with suppress(StorageError, RemotePendingError, RemoteReadError):
+                batch = self._reader.batch_from(offset, min(offset + 1, self.state.cursor))
+                if batch is not None:
+                    _, timestamp_ms = self._aged = offset, batch.retention_timestamp_ms
+        return kept_ms - max(0, now_ms - timestamp_ms)
+
+    def _fit_wait_ms(self, offset: int, wait_ms: int) -> int | None:
+        return fit_wait_ms(wait_ms, self._left_ms(offset, wait_ms), self._log.settings.age_ms_max)
 
     def acknowledge(self, owner: object, ack: Acknowledgement) -> None:
         """Apply an acknowledgement in memory.
@@ -450,6 +465,8 @@ class SharePartition:
                 raise lock_lost_error(ack)
             if ack.type == AcknowledgeType.ACCEPT:
                 return
+        if (ack.type, ack.delay_ms) == (CAPPED_RELEASE, -1):
+            ack = ack._replace(delay_ms=DELAY_MS_MAX)
         waits = ack.type == AcknowledgeType.RELEASE or ack.delay_ms > 0
         now_ms = self._context.failure_time_ms() if waits else 0
         self.state.acknowledge(ack, self._node.session_clock.now_s(), now_ms)

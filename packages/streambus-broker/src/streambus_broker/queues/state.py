@@ -102,6 +102,8 @@ class QueueState:
         settings: The group's settings, with the defaults filled in.
         progress: The stored position.
         count_empty: Counts the offsets of a range that are known to hold no job.
+        fit_wait_ms: Given a failed record's offset and wait, returns the wait that its retention
+            allows, or None to give it up.
 
     Attributes:
         settings: The current settings; see `change_settings`.
@@ -116,6 +118,7 @@ class QueueState:
         settings: GroupSettings,
         progress: QueueProgress,
         count_empty: Callable[[int, int], int] = lambda _start, _stop: 0,
+        fit_wait_ms: Callable[[int, int], int | None] = lambda _offset, wait_ms: wait_ms,
     ) -> None:
         self.settings = settings
         self.cursor = progress.cursor
@@ -125,6 +128,7 @@ class QueueState:
         self._totals = dict(zip(QueueTotals._fields, progress.totals, strict=True))
         self._expired_ms = progress.expired_ms
         self._count_empty = count_empty
+        self._fit_wait_ms = fit_wait_ms
         self._locks = LockTable()
         self._keys = ActiveKeys()
         self._finished_keys: list[int] = []
@@ -564,6 +568,11 @@ class QueueState:
         failures = page.failures[index] = page.failures[index] + 1
         self.table.touch(page)
         if delay_ms is None or failures >= self.settings.attempts_max:
+            wait_ms = None
+        else:
+            wanted_ms = backoff_ms(self.settings, failures) if delay_ms < 0 else delay_ms
+            wait_ms = self._fit_wait_ms(offset, wanted_ms)
+        if wait_ms is None:
             self._suspects.discard(offset)
             self.table.set_state(page, index, FAILED)
             if not self.settings.dead_letter_topic:
@@ -571,7 +580,6 @@ class QueueState:
             elif len(self._reasons) < 2 * FAILED_MAX:
                 self._reasons[offset] = reason[:_REASON_CHARACTERS_MAX]
         else:
-            wait_ms = backoff_ms(self.settings, failures) if delay_ms < 0 else delay_ms
             self._retry(page, index, wait_ms, now_ms)
 
     def _retry(self, page: Page, index: int, wait_ms: int, now_ms: int) -> None:

@@ -270,8 +270,8 @@ class AsyncQueueConsumer(AsyncHandlingClient, KeyValueGeneric[K, V]):
 
         Args:
             record: a record that this consumer holds.
-            delay_ms: the wait before the next attempt; None for the group's backoff. If it exceeds
-                the topic's retention, the backoff applies, and ``commit`` reports that.
+            delay_ms: the wait before the next attempt; None for the group's backoff. If it would
+                outlast the record, it is shortened as for ``postpone``.
             reason: the error text for a dead letter.
 
         Raises:
@@ -284,7 +284,9 @@ class AsyncQueueConsumer(AsyncHandlingClient, KeyValueGeneric[K, V]):
     def postpone(self, record: Record[Any, Any], *, delay_ms: float) -> None:
         """Have a record delivered again after ``delay_ms``, without using an attempt.
 
-        If the delay exceeds the topic's retention, the attempt fails, and ``commit`` reports that.
+        If the delay would outlast the record, the attempt fails, and ``commit`` reports that. The
+        record waits as long as its retention allows, or is given up if that is about to end. If the
+        delay exceeds the topic's whole retention, a record from ``poll`` gets the group's backoff.
 
         Raises:
             LockLostError: as for ``done``.

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 from streambus_client._consumer.open_batch import OpenBatch
 from streambus_client._types import TopicPartition
 from streambus_protocol import (
+    CAPPED_RELEASE,
     Acknowledgement,
     AcknowledgeType,
     QueueFetchRequest,
@@ -181,6 +182,7 @@ class Delivery:
         started: When the program received each unacknowledged record, by offset; oldest first.
         outcomes: The offsets whose acknowledgements are not sent yet.
         is_batched: Whether the program has received some of its records together with others.
+        is_polled: Whether the program has received its records from a poll.
         abandoned: The offsets of batches that were released without the program's outcome.
         lost: Why the locks of started records have ended, by offset.
         late: The entries of ``lost`` whose records were then accepted.
@@ -204,6 +206,7 @@ class Delivery:
     started: dict[int, float] = field(default_factory=dict)
     outcomes: dict[Outcome, list[int]] = field(default_factory=dict)
     is_batched: bool = False
+    is_polled: bool = False
     abandoned: set[int] = field(default_factory=set)
     lost: dict[int, ClientError] = field(default_factory=dict)
     late: dict[int, ClientError] = field(default_factory=dict)
@@ -219,7 +222,7 @@ class Delivery:
         """The unsent outcomes, with consecutive offsets merged."""
         for outcome, offsets in self.outcomes.items():
             kind, delay_ms, reason = outcome
-            if delay_ms != -1 and not self.leader.spares_attempts:
+            if delay_ms != -1 and kind != CAPPED_RELEASE and not self.leader.spares_attempts:
                 kind, delay_ms = int(AcknowledgeType.RELEASE), max(delay_ms, -1)
             for start, stop in _ranges(offsets):
                 yield Acknowledgement(

@@ -24,11 +24,20 @@ from typing import TYPE_CHECKING, TypeVar
 from streambus_client._network.metadata import STALE_METADATA_CODES
 from streambus_client._queue.claims import Claims, make_claims
 from streambus_client._queue.leader import Delivery, read_acquired
-from streambus_client._queue.tasks import ACCEPT, RENEW, RETURN, QueueTask, rejected, released
+from streambus_client._queue.tasks import (
+    ACCEPT,
+    RENEW,
+    RETURN,
+    QueueTask,
+    after_refused_delay,
+    rejected,
+    released,
+)
 from streambus_client._types import TopicPartition
 from streambus_client.errors import AcknowledgeError, ClientError, error_for
 from streambus_protocol import (
     ABANDONED,
+    CAPPED_RELEASE,
     Acknowledgement,
     ErrorCode,
     QueueAcknowledgeRequest,
@@ -54,6 +63,7 @@ _REQUEST_RANGES_MAX = 500
 _IN_FLIGHT_MAX = 16
 _REMEMBERED_MAX = 100_000
 _UNSTORED = RENEW[0], RETURN[0]
+_REFUSALS = ErrorCode.INVALID_DELAY, ErrorCode.INVALID_REQUEST
 _LEADER_CHANGES = STALE_METADATA_CODES.union(code for code in ErrorCode if code.retriable) - {
     ErrorCode.REQUEST_TIMED_OUT  # the leader has applied the acknowledgement, and is storing it
 }
@@ -205,7 +215,7 @@ class Ledger:
         else:
             return None
         first.leader.started_at = now
-        is_mixed = attempts_max > 0
+        is_mixed = first.is_polled = attempts_max > 0
         if is_mixed and (limit := retry_batch_max(first.attempt, attempts_max)):
             count_max, is_mixed = min(count_max, limit), False
         if count_max == 1:
@@ -224,6 +234,7 @@ class Ledger:
                 each.started.update(zip(map(_offset_of, records), repeat(now)))
                 task.records += records
                 task.deliveries += [each] * count
+                each.is_polled = first.is_polled
                 if len(task.records) > 1:
                     first.is_batched = each.is_batched = True
                 if not each.unstarted:
@@ -383,6 +394,7 @@ class Ledger:
             acknowledgements_of(exchange), exchange.deliveries, response.results, strict=True
         )
         for ack, delivery, (code, detail) in rows:
+            is_refused_again = ack.type == CAPPED_RELEASE and code in _REFUSALS
             if code in _LEADER_CHANGES:
                 self._resend(delivery, ack, error_for(code, detail=detail or ""))
                 if self.claims.leader_of(delivery.where) is exchange.leader:
@@ -395,11 +407,10 @@ class Ledger:
                 delivery.expires_at = exchange.sent_at + self.lock_s
             elif code == ErrorCode.LOCK_LOST and ack.start in delivery.late:
                 self._fail(delivery, (ack,), delivery.late[ack.start])
-            elif code:
+            elif code and not is_refused_again:
                 self._fail(delivery, (ack,), error_for(code, detail=detail or ""))
-            if code == ErrorCode.INVALID_DELAY:  # the records are still locked
-                is_set_aside = ack.type == RETURN[0] and ack.reason is not None
-                outcome = rejected(ack.reason) if is_set_aside else released(ack.reason)
+            if code == ErrorCode.INVALID_DELAY or is_refused_again:  # the records are still locked
+                outcome = after_refused_delay(ack, detail, is_polled=delivery.is_polled)
                 self._note(delivery, range(ack.start, ack.stop), outcome)
 
     # --- Changes of leader ------------------------------------------------------------------------

@@ -10,7 +10,7 @@ from streambus_client._arguments import INT_32_MAX, INT_64_MAX
 from streambus_client._group.health import describe_error
 from streambus_client._group.retries import Postpone, Retry, RetryAfter, retry_delay_s
 from streambus_client.errors import ClientError, DecodeError, InvalidArgumentError
-from streambus_protocol import AcknowledgeType
+from streambus_protocol import CAPPED_RELEASE, Acknowledgement, AcknowledgeType
 
 if TYPE_CHECKING:
     from streambus_client._queue.leader import Delivery, Outcome
@@ -21,6 +21,7 @@ GROUP_BACKOFF = -1
 ACCEPT: Outcome = int(AcknowledgeType.ACCEPT), GROUP_BACKOFF, None
 RENEW: Outcome = int(AcknowledgeType.RENEW), GROUP_BACKOFF, None
 RETURN: Outcome = int(AcknowledgeType.RETURN), GROUP_BACKOFF, None
+_LONGEST = -1
 _REASON_CHARACTERS_MAX = 1_000
 _UNLIMITED = Retry(INT_32_MAX, wait_ms=1, wait_ms_max=1)
 
@@ -41,6 +42,22 @@ def postponed(delay_ms: float, reason: str | None = None) -> Outcome:
 def rejected(reason: str | None) -> Outcome:
     """The outcome that ends a record's attempts."""
     return int(AcknowledgeType.REJECT), GROUP_BACKOFF, _encodable(reason)
+
+
+def after_refused_delay(ack: Acknowledgement, detail: str | None, *, is_polled: bool) -> Outcome:
+    """The next outcome to try for records whose delay a broker has refused.
+
+    They wait as long as their retention allows. A capped release is refused too if its delay
+    exceeds the topic's whole retention, for which a poll's records are promised the group's
+    backoff. That also applies at brokers up to 0.9.0, which know no capped release.
+    """
+    if ack.type == RETURN[0] and ack.reason is not None:  # the record was set aside
+        return rejected(ack.reason)
+    if ack.type != CAPPED_RELEASE:
+        return CAPPED_RELEASE, ack.delay_ms, ack.reason or detail
+    if is_polled or ack.delay_ms == _LONGEST:
+        return released(ack.reason)
+    return CAPPED_RELEASE, _LONGEST, ack.reason
 
 
 def _encodable(reason: object) -> str | None:

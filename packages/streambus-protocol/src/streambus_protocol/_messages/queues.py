@@ -22,6 +22,11 @@ NEW_QUEUE_RETRIES = {"attempts_max": 15, "retry_wait_ms": 100, "retry_wait_ms_ma
 """The settings of a new native queue that is given none of them. The waits add up to 1,009 s."""
 ABANDONED = -2
 """The delay of a release that counts like a lost lock: any of its records may be at fault."""
+CAPPED_RELEASE = 6
+"""An acknowledgement's type: a release whose delay, or -1 for the longest, retention may shorten.
+
+It is no member of `AcknowledgeType`, whose members released programs unpack.
+"""
 
 
 def retry_batch_max(attempt: int, attempts_max: int) -> int | None:
