@@ -30,7 +30,12 @@ from google.protobuf import descriptor_pb2, message_factory
 from streambus_broker import EmbeddedBroker
 from streambus_client import Admin, Avro, Consumer, Json, Producer, QueueConsumer, Retry, Topic
 from streambus_client._typed.registry import register
-from streambus_client.errors import DecodeError, EncodeError, IncompatibleSchemaError
+from streambus_client.errors import (
+    DecodeError,
+    EncodeError,
+    IncompatibleSchemaError,
+    InvalidArgumentError,
+)
 from tests.client.typed.generated import MOMENT, SCALARS, Colour, Generator
 from tests.client.typed.models import LIBRARIES, make_model
 from tests.schemas import releases
@@ -51,8 +56,8 @@ class Bus:
         self.subject, self.context = f"{self.name}-value", SerializationContext(self.name, "value")
         self.admin.create_topic(self.name, partitions=1)
 
-    def send(self, codec, value):
-        self.producer.send(Topic(self.name, value=codec), value)
+    def send(self, codec, value, **options):
+        self.producer.send(Topic(self.name, value=codec, **options), value)
 
     def values(self, codec):
         return [each.value for each in self.broker.records(Topic(self.name, value=codec))]
@@ -446,6 +451,74 @@ def test_a_hotfix_with_an_incompatible_change_is_refused(bus, kind, library):
     assert bus.registry.get_versions(bus.subject) == [1, 2]
     bus.registry.set_compatibility(bus.subject, "BACKWARD_TRANSITIVE")
     send(first | note)
+
+
+def replacing_releases(kind, change, imported):
+    """Three classes; the last replaces what the second added. Also return the name of that."""
+    if kind is None:
+        imported = imported if change == "member" else None
+        changes = [([1], []), ([1], [2]), ([1], [3])]
+        return [releases.protobuf_job(*each, imported=imported) for each in changes], "'note2'"
+    if change == "field":
+        lines = [job("Line", id=int, **each) for each in ({}, {"b": (int, 0)}, {"c": (int, 0)})]
+    else:
+        lines = [job("Line", to=Literal[*each]) for each in ("a", "ab", "ac")]
+    return [job(lines=(list[each], [])) for each in lines], f"{change} 'b' of lines[]"
+
+
+@pytest.mark.parametrize("kind", [Json, Avro, None], ids=["json", "avro", "protobuf"])
+@pytest.mark.parametrize("change", ["field", "member"])
+@pytest.mark.parametrize("on_replace", ["warn", "allow", "refuse"])
+def test_a_replaced_member_is_named_unless_allowed(bus, caplog, kind, change, on_replace):
+    def send(model):
+        bus.send(kind(model) if kind else model, model(), on_replace=on_replace)
+
+    (first, second, third), name = replacing_releases(kind, change, f"{bus.name}.proto")
+    for model in (first, second, first):
+        send(model)
+    assert bus.subject not in caplog.text
+    if on_replace == "refuse":
+        with pytest.raises(IncompatibleSchemaError):
+            send(third)
+        assert bus.registry.get_versions(bus.subject) == [1, 2]
+    else:
+        send(third)
+    assert (name in caplog.text) is (on_replace == "warn")
+
+
+def test_a_rename_that_keeps_the_values_is_no_replacement(bus):
+    old = {"name": "a", "type": "int", "default": 0}
+    for field in (old, old | {"name": "b", "aliases": ["a"]}):
+        bus.send(codec := Avro(schema=record(field)), {field["name"]: 7}, on_replace="refuse")
+    assert bus.values(codec) == [{"b": 7}] * 2
+    bus.new_topic()
+    for name in ("Line", "Item"):
+        bus.send(model := job(line=job(name, n=int)), model(line={"n": 7}), on_replace="refuse")
+    assert [each.line.n for each in bus.values(model)] == [7, 7]
+
+
+@pytest.mark.parametrize("is_imported", [False, True])
+def test_a_protobuf_field_is_known_by_its_number_which_may_be_reserved(bus, is_imported):
+    def send(name, number, **more):
+        field = {"name": name, "number": number, "type": "TYPE_INT64", "label": "LABEL_OPTIONAL"}
+        file = functools.partial(descriptor_pb2.FileDescriptorProto, syntax="proto3")
+        inner = file(
+            name=f"{bus.name}.proto", message_type=[{"name": "A", "field": [field], **more}]
+        )
+        outer = file(name="b.proto", dependency=[inner.name], message_type=[{"name": "B"}])
+        cls = message_factory.GetMessages([inner, outer])["B" if is_imported else "A"]
+        bus.send(cls, cls(), on_replace="refuse")
+
+    send("a", 1)
+    send("b", 1)
+    with pytest.raises(IncompatibleSchemaError, match="field 'b' of A"):
+        send("c", 2)
+    send("c", 2, reserved_range=[{"start": 1, "end": 2}])
+
+
+def test_on_replace_is_checked():
+    with pytest.raises(InvalidArgumentError, match="on_replace"):
+        Topic("t", on_replace=True)
 
 
 def test_a_renamed_class_must_keep_the_types_of_its_fields(bus):

@@ -196,7 +196,7 @@ def _describe(alternative: dict[str, Any]) -> str:
     return f"{alternative['type']} ({limits})" if limits else str(alternative["type"])
 
 
-def _outline(root: Any, expand: Callable[[Any], _Found]) -> Outline:
+def walk_type(root: Any, expand: Callable[[Any], _Found]) -> Outline:
     """Walk a type breadth first, without following recursion."""
     outline: Outline = {}
     pending: deque[tuple[str, Any, tuple[Any, ...]]] = deque([("", root, ())])
@@ -217,7 +217,7 @@ def _outline(root: Any, expand: Callable[[Any], _Found]) -> Outline:
 
 def class_outline(annotation: Any, encodings: Outline) -> Outline:
     """The outline of a type; ``encodings`` is that of its schema, with the encoding of bytes."""
-    outline = _outline(annotation, _expand_annotation)
+    outline = walk_type(annotation, _expand_annotation)
     for path, found in outline.items():
         stored = [each["type"] for each in encodings.get(path, ()) if "bytes" in each["type"]]
         for each in found:
@@ -295,7 +295,7 @@ def json_outline(schema: Schema) -> Outline:
             meaning = node.get("contentEncoding", node.get("format"))
             yield None, {"type": _FORMATS.get(meaning, meaning)}
 
-    return _outline(root, expand)
+    return walk_type(root, expand)
 
 
 def avro_outline(root: AvroType) -> Outline:
@@ -309,4 +309,4 @@ def avro_outline(root: AvroType) -> Outline:
             logical = _AVRO_TYPES.get(node.spec.get("logicalType", ""))
             yield None, {"type": logical or _AVRO_TYPES[node.kind]}
 
-    return _outline(root, expand)
+    return walk_type(root, expand)

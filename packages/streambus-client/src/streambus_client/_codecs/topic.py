@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from types import NoneType, UnionType
-from typing import Any, Union, get_args, get_origin
+from typing import Any, Literal, TypeAlias, Union, get_args, get_origin
 
 from streambus_client._arguments import check_topic, topic_name
 from streambus_client._codecs.base import BytesCodec, Codec, StrCodec, T
 from streambus_client._types import K, ReadableTopic, V
 from streambus_client.errors import InvalidArgumentError
+
+OnReplace: TypeAlias = Literal["warn", "allow", "refuse"]
 
 
 def _codec_for(argument: str, declared: Any) -> Codec[Any]:
@@ -73,12 +75,16 @@ class Topic(ReadableTopic[K, V]):
         value: the type of the values; by default, bytes or None. Use ``str``, ``bytes``, a
             generated Protobuf class, or a ``Codec`` such as ``Avro(Order)``. A dataclass, pydantic
             model or msgspec struct means ``Json(...)`` of it. Only ``Nullable(...)`` allows None.
+        on_replace: what a producer does if a type both lacks and adds fields or members, compared
+            with the registered schema. That is a hotfix of older code, or a rename that loses the
+            stored values. "warn" sends and logs the missing names, "allow" only sends, and "refuse"
+            raises ``IncompatibleSchemaError``.
 
     Raises:
-        InvalidArgumentError: the name or a type is invalid, or a needed library is not installed.
+        InvalidArgumentError: an argument is invalid, or a needed library is not installed.
     """
 
-    __slots__ = ("_key", "_value")
+    __slots__ = ("_key", "_on_replace", "_value")
 
     def __init__(
         self,
@@ -86,7 +92,12 @@ class Topic(ReadableTopic[K, V]):
         *,
         key: type[K] | Codec[K] = RAW,  # type: ignore[assignment]  # K defaults to RAW's type
         value: type[V] | Codec[V] = RAW,  # type: ignore[assignment]  # V defaults to RAW's type
+        on_replace: OnReplace = "warn",
     ) -> None:
+        if on_replace not in get_args(OnReplace):
+            problem = f'is {on_replace!r}; use "warn", "allow" or "refuse"'
+            raise InvalidArgumentError("on_replace", problem)
+        self._on_replace = on_replace
         self._name = topic_name(name)
         check_topic(self._name)
         self._key: Codec[K] = _codec_for("key", key)

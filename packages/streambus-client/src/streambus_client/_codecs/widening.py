@@ -1,12 +1,13 @@
 """Builds one schema that describes a class's records and those of registered versions. Pure.
 
 A hotfix that is based on an older release lacks parts of the newest version, and adds its own.
-So does an incompatible change, such as a renamed field. To tell them apart, the class is compared
-with each version at every *place*: a field's type, an enum, or a list of fields or messages.
+So does an incompatible change, such as a renamed field. The class is compared with each version at
+every *place*: a field's type, an enum, or a list of fields or messages.
 
 The two *conflict* at a place if the class adds a member there, and also cannot read one of the
 version's members. A conflict is accepted only if another version has the same place without a
-conflict. For a hotfix, that is the release on which it is based. A rename has no such version.
+conflict. For a hotfix, that is the release on which it is based. The rename of a member that a
+later version added passes too, so the caller reports the members that the class lacks.
 
 The caller checks the result against the subject's compatibility level.
 """

@@ -60,7 +60,9 @@ class Encoder:
             schema = _outlined(codec)
             if (subject, schema) not in frames:
                 try:
-                    frames[subject, schema] = yield from register(session, subject, codec, deadline)
+                    frames[subject, schema] = yield from register(
+                        session, subject, codec, deadline, self.topic._on_replace
+                    )
                 except SchemaRegistryError as error:
                     error.add_note(f"while registering the schema of subject {subject!r}")
                     raise

@@ -10,6 +10,7 @@ from urllib.parse import quote
 from streambus_client._admin.schemas import request_schemas
 from streambus_client._codecs.base import Schema, SchemaCodec
 from streambus_client._codecs.evolution import misread_fields, misread_shared_fields, with_outline
+from streambus_client._codecs.members import lacking_members
 from streambus_client._codecs.subsets import is_subset
 from streambus_client._codecs.widening import follow_promotions, widen
 from streambus_client._network.operations import RetryDeadline
@@ -24,6 +25,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
     from streambus_client._codecs.base import Outline
+    from streambus_client._codecs.topic import OnReplace
     from streambus_client._network.operations import Operation, Session
 
 MAGIC = b"\0"
@@ -32,6 +34,10 @@ FRAME_BYTES = 5
 _T = TypeVar("_T")
 _INCOMPATIBLE, _INVALID = 409, 42201
 _QUERY = "format=serialized&deleted=true"
+_REMEDY = (
+    "After a rename, stored records lose that value or cannot be decoded, so keep the former name."
+    ' If the removal is intended, pass on_replace="allow" to the Topic'
+)
 _TRANSIENT_CODES = (42901, 50301)
 """The registry is busy, or has no controller."""
 
@@ -49,7 +55,11 @@ class Registration(NamedTuple):
 
 
 def register(
-    session: Session, subject: str, codec: SchemaCodec[Any], deadline: float
+    session: Session,
+    subject: str,
+    codec: SchemaCodec[Any],
+    deadline: float,
+    on_replace: OnReplace = "warn",
 ) -> Operation[Registration]:
     """Find or register a codec's schema and its imports, or else a wider schema.
 
@@ -60,10 +70,14 @@ def register(
 
     def attempt(versions: list[int]) -> Operation[Registration]:
         try:
-            frame = yield from _register_exact(session, subject, versions, codec, deadline)
+            frame = yield from _register_exact(
+                session, subject, versions, codec, deadline, on_replace
+            )
         except IncompatibleSchemaError as error:
             assert codec._schema is not None
-            found = yield from _superset(session, subject, versions, codec._schema, codec, deadline)
+            found = yield from _superset(
+                session, subject, versions, codec._schema, codec, deadline, on_replace
+            )
             if found is None:
                 error.add_note(
                     "keep the former fields and members, and give new fields a default; or, once no"
@@ -71,15 +85,41 @@ def register(
                     f" streambus schema config {subject} --compatibility none"
                 )
                 raise
-            session.warn(
-                f"writing with the wider schema {found[0]['id']} of subject {subject!r},"
-                " because the declared type cannot be a new version; consumers with this type may"
-                " not read all records"
-            )
+            own = with_outline(codec._schema, codec._class_outline())
+            _warn_of_wider(session, subject, own, found, on_replace)
             return Registration(_frame(found[0]), found[1])
         return Registration(frame)
 
     return _retry_while_changing(session, subject, attempt, deadline)
+
+
+def _warn_of_wider(
+    session: Session, subject: str, own: Schema, found: tuple[Any, Schema], on_replace: OnReplace
+) -> None:
+    if on_replace != "allow":
+        lost = lacking_members(own, found[1])
+        session.warn(
+            f"writing with the wider schema {found[0]['id']} of subject {subject!r},"
+            " because the declared type cannot be a new version; consumers with this type may"
+            " not read all records" + (lost and f". It lacks {lost}. {_REMEDY}")
+        )
+
+
+@contextmanager
+def _replacing(
+    session: Session, subject: str, own: Schema, earlier: dict[int, Schema], on_replace: OnReplace
+) -> Iterator[None]:
+    """Around the registration of a version, refuse or report the members that it replaces."""
+    lost = ""
+    if earlier and on_replace != "allow":
+        with _parsing("the newest version"):
+            lost = lacking_members(own, earlier[max(earlier)], if_replaced=True)
+    problem = f"the new type of subject {subject!r} replaces {lost}. {_REMEDY}"
+    if lost and on_replace == "refuse":
+        raise IncompatibleSchemaError(_INCOMPATIBLE, problem)
+    yield
+    if lost:
+        session.warn(problem)
 
 
 @lru_cache(maxsize=256)
@@ -127,6 +167,7 @@ def _superset(
     own: Schema,
     codec: SchemaCodec[Any] | None,
     deadline: float,
+    on_replace: OnReplace,
 ) -> Operation[tuple[dict[str, Any], Schema] | None]:
     """Return the oldest version that describes all values of a codec, or of an import.
 
@@ -143,18 +184,22 @@ def _superset(
                 own = follow_promotions(own, schemas[-2], schemas[-1])
             if is_subset(own, outline or {}, schemas[-1]):
                 return found, schemas[-1]
+    if on_replace == "refuse":
+        return None
     numbers = yield from _versions_to_read(session, subject, versions, deadline)
     earlier = {number: schemas[versions.index(number)] for number in numbers}
     with _parsing("the subject's versions"):
         widened = widen(own, outline, list(earlier.values()), schemas)
     if widened is None:
         return None
+    own = with_outline(own, outline)
     wider, outline = widened
     try:
         if codec is not None:
             _check_readable(earlier, wider, outline, codec)
-        body = yield from _request_body(session, wider, deadline)
-        yield from _call(session, "POST", path, body, deadline)
+        body = yield from _request_body(session, wider, deadline, on_replace)
+        with _replacing(session, subject, own, earlier, on_replace):
+            yield from _call(session, "POST", path, body, deadline)
     except SchemaRegistryError as error:
         if error.error_code not in (_INCOMPATIBLE, _INVALID):  # merged names can collide
             raise
@@ -164,30 +209,47 @@ def _superset(
 
 
 def _register_exact(
-    session: Session, subject: str, versions: list[int], codec: SchemaCodec[Any], deadline: float
+    session: Session,
+    subject: str,
+    versions: list[int],
+    codec: SchemaCodec[Any],
+    deadline: float,
+    on_replace: OnReplace,
 ) -> Operation[bytes]:
     schema, outline, path = codec._schema, codec._class_outline(), _path(subject)
     assert schema is not None
     # A key contains its schema's id, so all releases must register the same text for it.
     stored = None if subject.endswith("-key") else outline
+    earlier: dict[int, Schema] = {}
     if versions:
         known = [with_outline(schema, stored), schema, *codec._equivalents()]
-        if frame := (yield from _find(session, subject, known, deadline)):
+        if frame := (yield from _find(session, subject, known, deadline, on_replace)):
             return frame
-        earlier = {}
-        for number in (yield from _versions_to_read(session, subject, versions, deadline)):
-            old = yield from _fetch(session, f"{path}/versions/{number}?{_QUERY}", deadline)
-            if old.kind == schema.kind:
-                earlier[number] = old
+        earlier = yield from _earlier_schemas(session, subject, versions, schema.kind, deadline)
         if earlier and (successor := codec._successor(earlier[max(earlier)])) != schema:
             schema = successor
             if frame := (
-                yield from _find(session, subject, [with_outline(schema, stored)], deadline)
+                yield from _find(
+                    session, subject, [with_outline(schema, stored)], deadline, on_replace
+                )
             ):
                 return frame
         _check_readable(earlier, schema, outline, codec)
-    body = yield from _request_body(session, with_outline(schema, stored), deadline)
-    return _frame((yield from _call(session, "POST", f"{path}/versions", body, deadline)))
+    body = yield from _request_body(session, with_outline(schema, stored), deadline, on_replace)
+    with _replacing(session, subject, with_outline(schema, stored), earlier, on_replace):
+        return _frame((yield from _call(session, "POST", f"{path}/versions", body, deadline)))
+
+
+def _earlier_schemas(
+    session: Session, subject: str, versions: list[int], kind: str, deadline: float
+) -> Operation[dict[int, Schema]]:
+    """Fetch the versions of one format whose records a new version must read."""
+    earlier = {}
+    for number in versions and (yield from _versions_to_read(session, subject, versions, deadline)):
+        old = yield from _fetch(session, f"{_path(subject)}/versions/{number}?{_QUERY}", deadline)
+        if old.kind == kind:
+            earlier[number] = old
+    return earlier
 
 
 def _check_readable(
@@ -208,11 +270,11 @@ def _frame(version: dict[str, Any]) -> bytes:
 
 
 def _find(
-    session: Session, subject: str, schemas: list[Schema], deadline: float
+    session: Session, subject: str, schemas: list[Schema], deadline: float, on_replace: OnReplace
 ) -> Operation[bytes | None]:
     """Return the frame of the first of these schemas that the subject has."""
     for schema in dict.fromkeys(schemas):
-        body = yield from _request_body(session, schema, deadline)
+        body = yield from _request_body(session, schema, deadline, on_replace)
         with suppress(SchemaNotFoundError):
             return _frame((yield from _call(session, "POST", _path(subject), body, deadline)))
     return None
@@ -230,26 +292,38 @@ def _versions_to_read(
     return versions if level.endswith("TRANSITIVE") else versions[-1:]
 
 
-def _request_body(session: Session, schema: Schema, deadline: float) -> Operation[dict[str, Any]]:
+def _request_body(
+    session: Session, schema: Schema, deadline: float, on_replace: OnReplace
+) -> Operation[dict[str, Any]]:
     references = []
     for name, imported in schema.references:
-        body = yield from _request_body(session, imported, deadline)
+        body = yield from _request_body(session, imported, deadline, on_replace)
         try:  # a lookup needs only permission to read the shared subject
             found = yield from _call(session, "POST", _path(name), body, deadline)
         except SchemaNotFoundError:
-            attempt = partial(_register_import, session, name, imported, body, deadline)
+            attempt = partial(_register_import, session, name, imported, body, deadline, on_replace)
             found = yield from _retry_while_changing(session, name, attempt, deadline)
         references.append({"name": name, "subject": name, "version": found["version"]})
     return {"schema": schema.text, "schemaType": schema.kind, "references": references}
 
 
 def _register_import(
-    session: Session, subject: str, own: Schema, body: Any, deadline: float, versions: list[int]
+    session: Session,
+    subject: str,
+    own: Schema,
+    body: Any,
+    deadline: float,
+    on_replace: OnReplace,
+    versions: list[int],
 ) -> Operation[Any]:
+    earlier = yield from _earlier_schemas(session, subject, versions, own.kind, deadline)
     try:
-        yield from _call(session, "POST", f"{_path(subject)}/versions", body, deadline)
+        with _replacing(session, subject, own, earlier, on_replace):
+            yield from _call(session, "POST", f"{_path(subject)}/versions", body, deadline)
     except IncompatibleSchemaError:
-        if found := (yield from _superset(session, subject, versions, own, None, deadline)):
+        if found := (
+            yield from _superset(session, subject, versions, own, None, deadline, on_replace)
+        ):
             return found[0]
         raise
     return (yield from _call(session, "POST", _path(subject), body, deadline))
