@@ -301,3 +301,19 @@ def test_json_column_fills_a_protobuf_struct(address, new_topic):
     with pytest.raises(EncodeError, match=r"cause\.id"):
         write_topic(address, topic, pa.table({"cause": [{"id": -1}]}))
     assert values_of(address, topic) == [Event(data={"a": 1})]
+
+
+@pytest.mark.parametrize("position", [0, 150], ids=["sampled", "late"])
+def test_a_long_fraction_is_a_float_unless_exact_and_is_copied_whole(address, new_topic, position):
+    source, target, prices = new_topic(), new_topic(), ["9.5", "100.25"] * 75
+    prices.insert(position, "3.3333333333333333")
+    with Producer(address) as producer:
+        producer.submit_many(source, [f'{{"p":{e},"in":[{{"p":{e}}}]}}'.encode() for e in prices])
+    for options in ({"exact": False}, {"exact": True, "schema": {"p": "float64"}}, {}):
+        rows = read_topic(address, source, **options)
+        assert pa.table(rows)["p"].to_pylist() == list(map(float, prices))
+        assert rows.to_pandas()["p"].max() == pl.DataFrame(rows)["p"].max() == 100.25
+    assert rows.schema.field("in").type == pa.list_(pa.struct({"p": pa.float64()}))
+    assert pa.table(read_topic(address, source, exact=True))["p"].to_pylist() == prices
+    write_topic(address, target, rows)
+    assert documents_of(address, target) == documents_of(address, source)

@@ -61,7 +61,7 @@ def cast_values(values: list[Any], target: Any, path: str = "", *, is_json: bool
                 return pa.array(values, target)
         elif pa.types.is_integer(target) and text.LongNumber in map(type, values):
             return to_array(values, TEXT)[0].cast(pa.decimal128(38, 0)).cast(target)
-        array = to_array(values, shape_for(target))[0]
+        array = to_array(values, shape_for(target), exact=True)[0]
         if pa.types.is_timestamp(target) and target.unit != "ns" and array.type == pa.string():
             array = array.cast(pa.timestamp("us", target.tz))  # Arrow refuses trailing zeros
         if target in _VIEWS:

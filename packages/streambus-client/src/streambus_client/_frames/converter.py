@@ -51,6 +51,7 @@ class Converter:
     Attributes:
         key: the shape of the keys so far.
         value: the shape of the values so far.
+        keeps_digits: whether fractions must not be rounded: for ``exact``, or before a cast.
     """
 
     def __init__(
@@ -65,6 +66,7 @@ class Converter:
         self._is_json = isinstance(topic, str)
         self._headers = headers
         self._exact = exact
+        self.keeps_digits = bool(exact) or schema is not None
         self._keeps_errors = keeps_errors
         self.key: Shape = "bytes" if isinstance(topic, str) else declared_shape(topic._key)
         self.value: Shape = {} if isinstance(topic, str) else declared_shape(topic._value)
@@ -122,7 +124,7 @@ class Converter:
         if shape == {} or self._target is not None:
             for data in filter(None, chunk.values[:_SAMPLE_RECORDS]):
                 with suppress(ValueError):  # `convert` reports it
-                    shape = widen(shape, parse_one(data))
+                    shape = widen(shape, parse_one(data), exact=self.keeps_digits)
         if self._target is None:
             self.value = shape
         return shape
@@ -212,7 +214,7 @@ class Converter:
         if not self._is_json:
             key_cells, self.key = to_cells(keys, self.key)
         if self._target is None:
-            array, self.value = to_array(values, self.value)
+            array, self.value = to_array(values, self.value, exact=self.keeps_digits)
         else:
             array = self._cast(values, 0, reject)
         outlines = list(map(self._outline, values, keys, marks)) if self._exact else None

@@ -61,12 +61,14 @@ def _unframe(data: bytes) -> bytes:
     return (data[FRAME_BYTES:] if data[:1] == MAGIC else data).strip(b" \t\r\n")
 
 
-def parse_many(values: Sequence[bytes | None], shape: Shape) -> Any:
+def parse_many(values: Sequence[bytes | None], shape: Shape, *, exact: bool = False) -> Any:
     """Parse objects that fit a shape into a struct array; None if any value does not.
 
     Arrow reads a stream of documents, so a broken value could merge with its neighbour, or yield
     two rows. But if every value is enclosed in braces, no document spans two values: JSON never
     has ``}``, a line break and ``{`` in a row. Then equal counts prove one row for each value.
+
+    With ``exact``, a fraction whose digits a float would change does not fit.
     """
     if not isinstance(shape, dict) or not shape:
         return None
@@ -92,8 +94,9 @@ def parse_many(values: Sequence[bytes | None], shape: Shape) -> Any:
     if table.num_rows != len(values):
         return None
     rows = table.combine_chunks().to_batches()[0].to_struct_array()
-    is_exact = _is_exact(rows, shape) and not (_has_floats(shape) and _has_rounded_number(data))
-    return rows if is_exact else None
+    if exact and _has_floats(shape) and _has_rounded_number(data):
+        return None
+    return rows if _is_exact(rows, shape) else None
 
 
 def _has_floats(shape: Shape) -> bool:

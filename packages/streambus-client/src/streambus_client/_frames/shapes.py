@@ -1,4 +1,4 @@
-"""Infers column types from values, so that every value fits without loss.
+"""Infers column types from values, so that every value fits.
 
 A *shape* describes the values seen so far: a dict of shapes for objects, `ListOf`, `MapOf`,
 `Digits`, `Unseen`, or the name of a scalar type. Shapes are never mutated, and only widen.
@@ -8,6 +8,7 @@ The widest is `MIXED`: text that holds strings as they are and other values as J
 from __future__ import annotations
 
 import datetime as dt
+import math
 from dataclasses import dataclass
 from decimal import Decimal
 from functools import partial
@@ -98,13 +99,16 @@ Shape: TypeAlias = "str | Unseen | ListOf | MapOf | Digits | dict[str, Shape]"
 UNSEEN = Unseen()
 
 
-def widen(shape: Shape, value: Any, depth: int = 0) -> Shape:
-    """Return a shape that also holds the value: the same object if the value fits already."""
+def widen(shape: Shape, value: Any, depth: int = 0, *, exact: bool = False) -> Shape:
+    """Return a shape that also holds the value: the same object if the value fits already.
+
+    With ``exact``, a fraction whose digits a float would change needs text.
+    """
     if value is None or shape is MIXED:
         return shape
     kind = type(value)
     if kind is not dict and kind is not list:
-        found = _scalar_shape(value)
+        found = _scalar_shape(value, exact=exact)
         return shape if found == shape else _merge_scalars(shape, found)
     if depth >= DEPTH_MAX:
         return MIXED
@@ -112,17 +116,19 @@ def widen(shape: Shape, value: Any, depth: int = 0) -> Shape:
     if isinstance(shape, Unseen):
         shape = {} if is_object else ListOf(UNSEEN)
     if isinstance(shape, dict) and is_object:
-        return _widen_object(shape, value, depth)
+        return _widen_object(shape, value, depth, exact=exact)
     if isinstance(shape, ListOf | MapOf) and isinstance(shape, MapOf) == is_object:
         item = shape.item
         for each in value.values() if is_object else value:
             if BY_TYPE.get(type(each)) is not item:
-                item = widen(item, each, depth + 1)
+                item = widen(item, each, depth + 1, exact=exact)
         return shape if item is shape.item else type(shape)(item)
     return MIXED
 
 
-def _widen_object(shape: dict[str, Shape], value: dict[str, Any], depth: int) -> Shape:
+def _widen_object(
+    shape: dict[str, Shape], value: dict[str, Any], depth: int, *, exact: bool
+) -> Shape:
     changed = {}
     for name, each in value.items():
         known = shape.get(name)
@@ -131,7 +137,7 @@ def _widen_object(shape: dict[str, Shape], value: dict[str, Any], depth: int) ->
             kind is int and known == "int" and abs(each) < EXACT_MAX
         ):
             continue
-        wider = widen(UNSEEN if known is None else known, each, depth + 1)
+        wider = widen(UNSEEN if known is None else known, each, depth + 1, exact=exact)
         if wider is not known:
             changed[name] = wider
     if not changed:
@@ -150,7 +156,7 @@ def _count_fields(shape: Shape) -> int:
     return _count_fields(shape.item) if isinstance(shape, ListOf | MapOf) else 1
 
 
-def _scalar_shape(value: Any) -> Shape:
+def _scalar_shape(value: Any, *, exact: bool) -> Shape:
     kind = type(value)
     if kind is int and abs(value) >= EXACT_MAX:
         return "large int" if -(2**63) <= value < 2**63 else MIXED
@@ -160,8 +166,11 @@ def _scalar_shape(value: Any) -> Shape:
         return MIXED
     if kind is Decimal and value.is_finite():
         return _digits(max(value.adjusted() + 1, 0), max(-value.as_tuple().exponent, 0))
-    is_float = kind is LongNumber and prints_as(float(value.text), value.text)
-    return "long float" if is_float else SCALARS.get(kind, MIXED)
+    if kind is LongNumber:
+        number = float(value.text)
+        fits = prints_as(number, value.text) if exact else math.isfinite(number)
+        return "long float" if fits else MIXED
+    return SCALARS.get(kind, MIXED)
 
 
 def _digits(whole: int, scale: int) -> Shape:
@@ -234,16 +243,16 @@ def has_mixed(shape: Shape) -> bool:
     return has_mixed(shape.item) if isinstance(shape, ListOf | MapOf) else shape is MIXED
 
 
-def to_array(values: list[Any], shape: Shape) -> tuple[Any, Shape]:
+def to_array(values: list[Any], shape: Shape, *, exact: bool = False) -> tuple[Any, Shape]:
     """Convert values to an Arrow array; also return the shape, widened as they require."""
-    cells, shape = to_cells(values, shape)
+    cells, shape = to_cells(values, shape, exact=exact)
     return pa.array(cells, arrow_type(shape)), shape
 
 
-def to_cells(values: list[Any], shape: Shape) -> tuple[list[Any], Shape]:
+def to_cells(values: list[Any], shape: Shape, *, exact: bool = False) -> tuple[list[Any], Shape]:
     """Prepare values for `to_array`. A cell equals its value, unless a part was converted."""
     for value in values:
-        shape = widen(shape, value)
+        shape = widen(shape, value, exact=exact)
     convert = _cell_converter(shape)
     return (values if convert is None else list(map(convert, values))), shape
 
