@@ -10,7 +10,7 @@ from contextlib import asynccontextmanager, contextmanager
 from contextvars import ContextVar
 from pathlib import Path
 
-from streambus_client import GiveUp, Postpone, Producer
+from streambus_client import GiveUp, Postpone, Producer, RetryAfter
 
 tenant, pool = ContextVar("tenant", default=None), ContextVar("pool")
 broken = asyncio.Event()
@@ -71,8 +71,17 @@ def set_up_django():
     from django.conf import settings
 
     settings.configure(
-        DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": "db"}}
+        DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": "db"}},
+        CACHES={
+            "unused": {"BACKEND": "missing.Cache"},
+            "default": {"BACKEND": "django.core.cache.backends.locmem.LocMemCache"},
+        },
     )
+    yield
+
+
+def start_timer():
+    signal.alarm(1000)
     yield
 
 
@@ -118,6 +127,20 @@ def handle(job):
             connection.cursor().execute("select 1")
             if job.value == b"disconnect":
                 connection.connection.close()
+        case "throttled":
+            raise RetryAfter(1)
+        case "fail and wait":
+            try:
+                os.close(-1)
+            except OSError:
+                raise RetryAfter(1) from None
+        case "postponed":
+            raise Postpone(1)
+        case "cache":
+            from django.core.cache import cache
+
+            cache.uses = getattr(cache, "uses", 0) + 1
+            note(cache.uses)
         case "terminate":
             os.sched_setaffinity(0, [min(os.sched_getaffinity(0))])
             for _ in range(5):

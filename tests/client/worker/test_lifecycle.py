@@ -23,10 +23,13 @@ def application(tmp_path, monkeypatch):
     Path("journal").touch()
 
 
-def run(*steps, handler="handle", **functions):
+def run(*steps, handler="handle", shares_context=False, **functions):
     """Run jobs, or functions of the pool; return the name of each job's error."""
     named = {key: [f"hooks:{each}" for each in text.split()] for key, text in functions.items()}
-    setup, errors = Setup(f"hooks:{handler}", ("jobs",), "", **named), []
+    setup, errors = (
+        Setup(f"hooks:{handler}", ("jobs",), "", shares_context=shares_context, **named),
+        [],
+    )
 
     async def main():
         pool = Pool(setup, 1, Limits(120, 120, None, None, None, 3), lambda: None, lambda *_: True)
@@ -100,12 +103,13 @@ def test_failing_child_is_replaced_once_its_database_is_back():
     assert errors[-5:] == ["OSError", "Postpone", "Postpone", "Postpone", None]
 
 
-def test_successes_of_another_topic_do_not_keep_a_failing_child():
+@pytest.mark.parametrize(("job", "error"), [("fail", "OSError"), ("fail and wait", "RetryAfter")])
+def test_successes_of_another_topic_do_not_keep_a_failing_child(job, error):
     async def replaced(pool):
         await until(lambda: pool.counts.replacements[Reason.CHILD_FAILURES_MAX])
 
     other = Record("other", 0, 0, 0, None, b"plain", ())
-    assert run(*[other, "fail"] * 3, replaced) == [None, "OSError"] * 3
+    assert run(*[other, job] * 3, replaced) == [None, error] * 3
 
 
 def test_lost_output_is_logged_although_dict_config_disables_loggers(streambus_broker, monkeypatch):
@@ -120,6 +124,29 @@ def test_django_reconnects_after_one_failed_job():
     pytest.importorskip("django", reason="Django is not installed")
     errors = run("disconnect", "query", "query", lifespans="set_up_django")
     assert errors == [None, "ProgrammingError", None]
+
+
+@pytest.mark.parametrize("handler", ["handle", "handle_async"])
+def test_jobs_share_djangos_cache_once_it_is_imported(handler):
+    pytest.importorskip("django", reason="Django is not installed")
+    run(*["cache"] * 4, handler=handler, lifespans="set_up_django open_pool")
+    assert calls()[1:4] == [[1], [2], [3]]
+
+
+def test_shared_context_carries_over_to_the_next_job():
+    run("leak", "look", lifespans="connect", shares_context=True)
+    assert calls() == [["other", 0]]
+
+
+def test_timer_of_a_lifespan_outlasts_a_job():
+    run("plain", "look", lifespans="start_timer")
+    assert calls()[0][1] > 0
+
+
+def test_jobs_that_ask_to_wait_keep_their_child():
+    errors = run("leak", *["throttled", "postponed"] * 3, "look", shares_context=True)
+    assert errors[1:-1] == ["RetryAfter", "Postpone"] * 3
+    assert calls()[-1] == ["other", 0]
 
 
 def test_fork_can_be_terminated_at_once():

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextvars
+import operator
 import os
 import select
 import signal
@@ -13,7 +14,7 @@ from contextlib import ExitStack, suppress
 from typing import Any
 
 from streambus_client._worker.application import Application, describe_load_error
-from streambus_client._worker.lifecycle import Lifecycle
+from streambus_client._worker.lifecycle import Lifecycle, create_django_caches
 from streambus_client._worker.messages import LENGTH, READ_BYTES, SUCCESS, Report, decode, encode
 from streambus_client.runtime.children import die_with_parent, prepare_child
 
@@ -41,7 +42,7 @@ def main(channel_fd: int, lifeline_fd: int) -> None:
                 channel.sendall(encode(describe_load_error(error, step)))
                 return
             channel.sendall(encode(application.topics))
-            _serve(channel, lifecycle)
+            _serve(channel, lifecycle, shares_context=setup.shares_context)
 
 
 def _set_up_signals() -> None:
@@ -70,16 +71,19 @@ def _set_up_signals() -> None:
     os.register_at_fork(before=block, after_in_parent=unblock, after_in_child=restore)
 
 
-def _serve(channel: socket.socket, lifecycle: Lifecycle) -> None:
+def _serve(channel: socket.socket, lifecycle: Lifecycle, *, shares_context: bool) -> None:
     readable = select.poll()
     readable.register(channel, select.POLLIN)
+    has_caches = False
     while lifecycle.idle(channel.fileno()):
         readable.poll()  # Linux would also wake a blocked `recv` when the parent reads the response
-        message, context, failure = _receive(channel), contextvars.copy_context(), None
+        message, failure = _receive(channel), None
+        has_caches = has_caches or create_django_caches()
+        run: Any = operator.call if shares_context else contextvars.copy_context().run
         if isinstance(message, Report):
-            context.run(lifecycle.report, message)
+            run(lifecycle.report, message)
         else:
-            failure = context.run(lifecycle.run, *message)
+            failure = run(lifecycle.run, *message)
         channel.sendall(SUCCESS if failure is None else encode(failure))
 
 

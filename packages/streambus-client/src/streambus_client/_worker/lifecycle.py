@@ -1,6 +1,6 @@
 """The steps around a child's jobs.
 
-The lifespans enclose all jobs. A job has these layers, from the outside: a fresh context, the
+The lifespans enclose all jobs. A job has these layers, from the outside: its context, the
 consumer span, the logging of its error, decoding, the wrappers, and the handler.
 """
 
@@ -220,6 +220,20 @@ def _describe(job: Job) -> str:
     first, *others = job if isinstance(job, list) else [job]
     more = f" and {len(others)} more" if others else ""
     return f"{first.topic}[{first.partition}] at offset {first.offset}{more}"
+
+
+def create_django_caches() -> bool:
+    """Create Django's caches, which connect on first use; False until the application has any.
+
+    Django keeps them in a context variable, so each job would otherwise open new connections.
+    """
+    caches = getattr(sys.modules.get("django.core.cache"), "caches", None)
+    if caches is None or not sys.modules["django.conf"].settings.configured:
+        return False
+    for alias in caches:
+        with suppress(Exception):  # only a job that uses this cache should fail
+            caches[alias]
+    return True
 
 
 def _close_old_django_connections() -> None:

@@ -66,6 +66,7 @@ class Setup(NamedTuple):
         lifespans: The ``module:name`` of each lifespan, from the outermost.
         wrappers: The ``module:name`` of each wrapper, from the outermost.
         final_failure_hooks: The ``module:name`` of each hook for a job's final failure.
+        shares_context: Whether context variables carry over from one job to the next.
     """
 
     handler: str
@@ -74,6 +75,7 @@ class Setup(NamedTuple):
     lifespans: tuple[str, ...] = ()
     wrappers: tuple[str, ...] = ()
     final_failure_hooks: tuple[str, ...] = ()
+    shares_context: bool = False
 
 
 class Report(NamedTuple):
@@ -104,6 +106,7 @@ class Failure(NamedTuple):
         attributes: Its plain attributes, such as the delay of ``RetryAfter``.
         cause: The exception behind ``raise ... from``.
         members: The exceptions of an exception group.
+        follows_error: Whether it has a cause, or was raised while another one was handled.
     """
 
     base: type[Exception]
@@ -112,6 +115,7 @@ class Failure(NamedTuple):
     attributes: dict[str, object]
     cause: Failure | None
     members: tuple[Failure, ...]
+    follows_error: bool = False
 
     @classmethod
     def of(cls, error: BaseException, outer: tuple[int, ...] = ()) -> Failure:
@@ -133,6 +137,7 @@ class Failure(NamedTuple):
             {name: value for name, value in vars(error).items() if type(value) in _PLAIN_TYPES},
             None if cause is None else cls.of(cause, path),
             tuple(cls.of(each, path) for each in members),
+            cause is not None or error.__context__ is not None,
         )
 
     def to_error(self) -> Exception:

@@ -10,7 +10,7 @@ from time import monotonic
 from typing import TYPE_CHECKING
 
 from streambus_client._group.causes import Cause, cause_of
-from streambus_client._group.retries import ATTEMPT, GiveUp, Postpone, postponement_s
+from streambus_client._group.retries import ATTEMPT, GiveUp, Postpone, RetryAfter, postponement_s
 from streambus_client._worker.limits import Ending, Reason
 from streambus_client._worker.messages import Report, StartError
 from streambus_client._worker.metrics import Counts
@@ -156,7 +156,7 @@ class Pool:
             await self._report(Report(attempt, job, self._is_final(job, death), str(death)))
             raise death
         error = response.to_error()
-        child.failure_counts[_topic_of(job)] += _may_be_caused_by_child(error)
+        child.failure_counts[_topic_of(job)] += _may_be_caused_by_child(error, response)
         if self._setup.final_failure_hooks and self._is_final(job, error):
             await self._report(Report(attempt, job, True, None), child)
         else:
@@ -314,9 +314,11 @@ def _topic_of(job: Job) -> str:
     return (job[0] if isinstance(job, list) else job).topic
 
 
-def _may_be_caused_by_child(error: Exception) -> bool:
+def _may_be_caused_by_child(error: Exception, failure: Failure) -> bool:
     """Whether a new process might not have this error."""
     if isinstance(error, GiveUp | DecodeError) or postponement_s(error) is not None:
+        return False
+    if isinstance(error, RetryAfter) and not failure.follows_error:  # as at a rate limit
         return False
     return cause_of(error, None) is Cause.RECORD
 

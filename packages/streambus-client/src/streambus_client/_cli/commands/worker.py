@@ -87,6 +87,9 @@ def worker(
     on_final_failure: Annotated[
         list[str] | None, _functions("Called for a job that is given up")
     ] = None,
+    shared_context: Annotated[
+        bool, typer.Option("--shared-context", help="Keep context variables between jobs.")
+    ] = False,
     processes: Annotated[int | None, _count("Jobs to run at once. [CPUs]", WORKERS_MAX)] = None,
     time_limit: Annotated[float, _seconds("Kill a job that runs longer.")] = 600,
     memory_limit: Annotated[int | None, _size("Kill a job that adds more memory.")] = None,
@@ -139,7 +142,9 @@ def worker(
         child_failures_max,
     )
     _check_platform(limits)
-    hooks = [tuple(each or ()) for each in (lifespan, wrapper, on_final_failure)]
+    lifespans, wrappers, finals = hooks = [
+        tuple(each or ()) for each in (lifespan, wrapper, on_final_failure)
+    ]
     if bool(queues) == bool(groups):
         raise typer.BadParameter("pass either --queue NAME or --group NAME")
     if len(set(groups or ())) > 1:
@@ -177,9 +182,8 @@ def worker(
         _check_reference(reference)
     address = None if http is None else _parse_http(http)
     watcher = _watcher(reload_dir or [], reload=reload)
-    service = Service(
-        Setup(handler, sources.references, brokers, *hooks), processes or _cpu_count(), limits
-    )
+    setup = Setup(handler, sources.references, brokers, lifespans, wrappers, finals, shared_context)
+    service = Service(setup, processes or _cpu_count(), limits)
     log_to_stderr()
     try:
         asyncio.run(service.run(sources, arguments, address, watcher))

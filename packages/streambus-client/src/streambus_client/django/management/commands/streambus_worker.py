@@ -26,7 +26,7 @@ _CHILD = "streambus_client.django._child"
 _FORWARDED = {
     "--processes", "--reload", "--http", "--lifespan", "--wrapper", "--on-final-failure",
     "--time-limit", "--memory-limit", "--child-memory-max", "--child-jobs-max",
-    "--child-failures-max", "--start-timeout", "--stop-timeout", "--reload-dir",
+    "--child-failures-max", "--start-timeout", "--stop-timeout", "--reload-dir", "--shared-context",
 }  # fmt: skip
 
 
