@@ -300,6 +300,23 @@ def test_first_batch_that_outlasts_the_retry_window_is_reported(call, caplog):
     assert "may be stored twice" in caplog.text
 
 
+@pytest.mark.parametrize("call", ["send", "submit"])
+def test_first_batch_that_only_waited_for_its_broker_is_not_reported(call, caplog):
+    @play(delivery_timeout_ms=3_600_000, retry_backoff_ms_max=20_000)
+    async def _(site):
+        await site.admin.create_topic("other", partitions=1)
+        await site.write(call, b"gets the producer's id", topic="other")
+        await site.producer.partition_count("t")
+        site.cluster.kill(1)
+        await asyncio.sleep(5)
+        stored = asyncio.create_task(site.write(call, b"stored"))
+        await asyncio.sleep(901)
+        site.cluster.start(1)
+        await stored
+
+    assert "may be stored twice" not in caplog.text
+
+
 @pytest.mark.parametrize("second", ["send", "submit"])
 @pytest.mark.parametrize("first", ["send", "submit"])
 def test_blocking_producer_fences_its_abandoned_record(first, second):

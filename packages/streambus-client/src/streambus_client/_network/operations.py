@@ -602,7 +602,7 @@ def request_leader(
     repeatable: bool = False,
     on_failure: Callable[[], None] | None = None,
     is_bulk: bool = False,
-    maybe_written: bool = False,
+    outcome: WriteOutcome | None = None,
 ) -> Operation[Any]:
     """Send a request to a partition's leader, following leader changes until the deadline.
 
@@ -617,7 +617,7 @@ def request_leader(
         repeatable: whether the request is idempotent: if so, the first attempts time out sooner.
         on_failure: called after each attempt that failed and may be repeated.
         is_bulk: whether a transfer that makes progress continues past the deadline.
-        maybe_written: whether an attempt before this call may have taken effect.
+        outcome: whether a failed attempt, before or in this call, may have taken effect.
 
     Returns:
         The response, whose error code is 0.
@@ -627,9 +627,8 @@ def request_leader(
         ClientError: the leader's error, if it is not retriable; else the last failure once the
             deadline or the retries are used up. Its ``maybe_written`` covers all attempts.
     """
-    attempts = 0
-    with WriteOutcome() as outcome, RetryDeadline(session, str(where), deadline) as retry:
-        outcome.maybe_written = maybe_written
+    attempts, outcome = 0, outcome or WriteOutcome()
+    with outcome, RetryDeadline(session, str(where), deadline) as retry:
         while True:
             was_cached = session.cluster.leader(where) is not None
             address = yield from leader(session, where, deadline)

@@ -595,9 +595,8 @@ def send_idempotent(
                 if sequencer.exhausted:
                     sequencer = yield from new_sequencer(session, record.deadline)
                 stamp = sequencer.assign_sequence(record.where, 1)
-            began_s = session.clock()
             try:
-                result = yield from _send_batch(session, record, stamp)
+                return (yield from _send_batch(session, record, stamp))
             except BrokerError as error:
                 if error.code not in SEQUENCE_CODES:
                     raise
@@ -612,10 +611,6 @@ def send_idempotent(
                 sequencer.on_rejected(record.where, error.code)
                 stamp, record = None, record._replace(maybe_written=False)
                 yield from retry.pause(error)
-            else:
-                if warning := late_retry_warning(record.where, stamp, session.clock() - began_s):
-                    session.warn(warning)
-                return result
 
 
 def _send_batch(
@@ -623,6 +618,8 @@ def _send_batch(
 ) -> Operation[AppendResult]:
     where, acks = record.where, record.acks
     batch = ProducePartition(where.topic, where.partition, record.encode(stamp))
+    began_s, outcome = session.clock(), WriteOutcome()
+    outcome.maybe_written = record.maybe_written
     response: ProduceResponse | None = yield from request_leader(
         session,
         where,
@@ -632,8 +629,11 @@ def _send_batch(
         retries_max=record.retries_max,
         answered=acks != 0,
         repeatable=stamp is not NO_PRODUCER,
-        maybe_written=record.maybe_written,
+        outcome=outcome,
     )
+    may_repeat = outcome.maybe_written and stamp is not NO_PRODUCER
+    if may_repeat and (warning := late_retry_warning(where, stamp, session.clock() - began_s)):
+        session.warn(warning)
     if response is None:
         return -1, -1
     if response.throttle_ms:  # over the user's quota: the broker says how long to wait
