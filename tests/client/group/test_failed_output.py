@@ -20,6 +20,9 @@ from streambus_client.errors import ClientError
         ("group", "late", 1, True),
         ("queue", "late", 1, True),
         ("group", "handled", 1, False),
+        ("queue", "handled", 1, False),
+        ("loop", "handled", 1, False),
+        ("queue", "flushed", 1, False),
     ],
 )
 def test_refused_output_fails_its_job_or_is_logged(route, failure, attempts, is_logged, caplog):
@@ -35,6 +38,9 @@ def test_refused_output_fails_its_job_or_is_logged(route, failure, attempts, is_
             elif failure == "handled":
                 with suppress(ClientError):
                     await future
+            elif failure == "flushed":
+                with suppress(ClientError):
+                    await producer.flush()
 
         if route == "queue":
             consumer = AsyncQueueConsumer(cluster.address, "jobs", group="q")

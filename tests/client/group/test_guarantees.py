@@ -363,7 +363,7 @@ async def transaction_after_poll(app, named):
     await app.copy(await app.poll(), named=named)
 
 
-@case(1, output="0", source="iteration", named=False)
+@case(1, Hazard.ABORTED_INPUT, output="0", source="iteration", named=False)
 @case(1, output="0", source="iteration", named=True)
 @case(1, output="0", source="poll", named=False)
 async def retry_transaction(app, source, named):

@@ -100,6 +100,13 @@ def test_a_record_that_always_aborts_blocks_only_its_partition():
                             raise ValueError
                     done.append((record.partition, record.offset))
         assert done == [(1 - poison.partition, 0), (1 - poison.partition, 1)]
+        health = consumer.health()
+        assert (health.state, f"offset 0 of t[{poison.partition}]" in health.reason) == (
+            "stalled",
+            True,
+        )
+        consumer.done(poison)
+        assert consumer.health().ok
 
     run(SimulatedCluster(1, brokers=1), scenario, group="g", start="earliest")
 
@@ -165,6 +172,51 @@ def test_an_aborted_record_of_an_iteration_is_redelivered_unless_finished(then):
         assert found.count((record.partition, 1)) == 1
 
     run(SimulatedCluster(1, brokers=1), scenario, group="g", start="earliest")
+
+
+@pytest.mark.parametrize("named", [False, True])
+def test_many_records_that_abort_a_few_times_are_healthy(named):
+    async def scenario(producer, consumer):
+        for _ in range(4):
+            record = await anext(consumer)
+            for _ in range(4):
+                await abort(producer, consumer, [record] if named else None)
+                assert consumer.health().ok
+            async with producer.transaction(consumer, records=[record]) as tx:
+                pass
+            assert tx.committed
+
+    run(SimulatedCluster(1, brokers=1), scenario, group="g", start="earliest")
+
+
+def test_a_poll_that_always_aborts_is_stalled_until_it_commits():
+    async def scenario(producer, consumer):
+        for count in range(1, 7):
+            with suppress(ValueError):
+                async with producer.transaction(consumer):
+                    assert len(await drain(consumer)) == 4
+                    if count < 6:
+                        raise ValueError
+            assert consumer.health().ok is (count != 5)
+
+    run(SimulatedCluster(1, brokers=1), scenario, group="g", start="earliest")
+
+
+@pytest.mark.parametrize("start", ["earliest", "latest"])
+def test_a_moving_or_new_partition_is_not_unavailable(start):
+    cluster = SimulatedCluster(1, brokers=3)
+
+    async def scenario(_producer, consumer):
+        await drain(consumer)
+        async with AsyncAdmin(cluster.address, random=cluster.random) as admin:
+            await admin.reassign({TopicPartition("t", 0): (2,)})
+            await admin.alter_topic("t", partitions=3)
+        for _ in range(300):
+            await consumer.poll(timeout=0.02)
+            assert consumer.health().ok
+        assert len(consumer.health().partitions) == 3
+
+    run(cluster, scenario, group="g", start=start)
 
 
 @pytest.mark.parametrize("cause", ["unknown outcome", "commit"])

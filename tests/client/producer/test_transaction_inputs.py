@@ -199,3 +199,61 @@ def test_no_later_record_commits_before_an_aborted_one(shell, route, address, ne
 
     run_on(shell, scenario)
     assert copied == list(range(5))
+
+
+@pytest.mark.parametrize("shell", ["blocking", "asyncio"])
+@pytest.mark.parametrize(
+    ("after_abort", "route", "expected"),
+    [
+        ("continue", "loop", [0, 2, 1]),
+        ("continue", "named", [0, 2, 1]),
+        ("continue", "report", [0, 1, 2]),
+        ("hold", "report", [0, 2]),
+        ("hold", "report without the consumer", [0, 1, 2]),
+    ],
+)
+def test_after_abort_decides_about_the_failed_record(
+    shell, after_abort, route, expected, address, new_topic, caplog
+):
+    source, target, copied, failing = new_topic(), new_topic(), [], {1}
+    with Producer(address) as producer:
+        producer.submit_many(source, [b""] * 3)
+
+    async def copy(producer, consumer, record):
+        with suppress(OurError):
+            named = [record] if route == "named" else None
+            async with block(producer.transaction(consumer, records=named)) as tx:
+                if record.offset in failing:
+                    failing.clear()
+                    raise OurError
+        if tx.committed:
+            copied.append(record.offset)
+        elif "report" in route:
+            async with block(producer.transaction(consumer if route == "report" else None)) as tx:
+                await maybe_await(tx.send(target, b"failed"))
+
+    async def scenario(clients):
+        options = {"group": group_name(), "start": "earliest", "after_abort": after_abort}
+        async with (
+            clients.producer(address) as producer,
+            clients.consumer(address, source, **options) as consumer,
+        ):
+            while len(copied) < len(expected):
+                if "report" in route:
+                    records = [
+                        next(iter(consumer)) if shell == "blocking" else await anext(consumer)
+                    ]
+                else:
+                    records = await maybe_await(consumer.poll(timeout=WAIT_S_MAX))
+                for record in records:
+                    await copy(producer, consumer, record)
+
+    run_on(shell, scenario)
+    assert copied == expected
+    assert ("that record is lost" in caplog.text) is (1 not in expected)
+
+
+@pytest.mark.parametrize(("group", "after_abort"), [("g", "skip"), (None, "continue")])
+def test_after_abort_is_checked(group, after_abort, address):
+    with pytest.raises(InvalidArgumentError, match="after_abort"):
+        Consumer(address, "t", group=group, after_abort=after_abort)

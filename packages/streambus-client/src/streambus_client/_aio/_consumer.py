@@ -31,6 +31,7 @@ if TYPE_CHECKING:
     from streambus_client._aio._transactions import AsyncDeadLetterProducer, AsyncTransaction
     from streambus_client._consumer.bounded_read import Until
     from streambus_client._group.options import (
+        AfterAbort,
         CommitMode,
         ConsumerHealth,
         OnError,
@@ -82,6 +83,9 @@ class AsyncConsumer(AsyncMemberShell, KeyValueGeneric[K, V]):
             it differs. None keeps the group's value, 10 seconds by default.
         wait_for_topics: a group member waits for a name or pattern that matches no topic, and reads
             the others meanwhile, instead of raising ``TopicNotFoundError``.
+        after_abort: with "hold", no later record of a partition commits before one whose
+            transaction was aborted. With "continue", a loop over a poll goes on, and the aborted
+            record comes again out of order.
         on_assigned: called with a list of partitions before their first record comes. The callback
             runs again if a cancellation or Ctrl-C interrupted it.
         on_revoked: called with a list of partitions before they go to another member, or as soon
@@ -127,6 +131,7 @@ class AsyncConsumer(AsyncMemberShell, KeyValueGeneric[K, V]):
         handler_timeout_ms: float = 600_000,
         session_timeout_ms: int | None = None,
         wait_for_topics: bool = False,
+        after_abort: AfterAbort = "hold",
         on_assigned: OnPartitions | None = None,
         on_revoked: OnPartitions | None = None,
         start: Start = "latest",
@@ -178,6 +183,7 @@ class AsyncConsumer(AsyncMemberShell, KeyValueGeneric[K, V]):
                 handler_timeout_ms=handler_timeout_ms,
                 session_timeout_ms=session_timeout_ms,
                 wait_for_topics=wait_for_topics,
+                after_abort=after_abort,
                 on_assigned=on_assigned,
                 on_revoked=on_revoked,
             ),

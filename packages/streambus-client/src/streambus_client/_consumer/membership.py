@@ -80,9 +80,11 @@ class Claim:
         worker_start_times: When a worker began each record, by its offset; the oldest first.
         handled: With manual commits, the unfinished offsets whose handlers have returned.
         commit_sequence: The number of the last commit, which orders commits at the coordinator.
+        aborts: The first offset whose transaction was aborted, and how often.
     """
 
     __slots__ = (
+        "aborts",
         "awaits_seek",
         "commit_sequence",
         "delivered_from",
@@ -115,6 +117,15 @@ class Claim:
         self.last_progress_s = now
         self.worker_start_times: dict[int, float] = {}
         self.handled: set[int] = set()
+        self.aborts = UNKNOWN, 0
+
+    def on_abort(self, offset: int) -> None:
+        """Count an aborted transaction whose input in this partition starts at an offset."""
+        first, count = self.aborts
+        if not count or offset < first or self.progress.is_finished(first):
+            self.aborts = offset, 1
+        elif offset == first:
+            self.aborts = first, count + 1
 
     def is_idle(self) -> bool:
         """Whether every delivered record is finished, and none is in progress."""

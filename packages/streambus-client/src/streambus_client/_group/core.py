@@ -418,6 +418,7 @@ class GroupCore:
             claim.in_progress = 0
             claim.handled.clear()
             self._aborted.pop(claim, None)
+            claim.aborts = UNKNOWN, 0
             move = claim.progress.seek if self.options.manual else claim.progress.reset
             move(UNKNOWN if reader.start is not None else reader.position)
             if claim.awaits_seek:
@@ -507,7 +508,7 @@ class GroupCore:
             self._aborted.setdefault(span.claim, [])
         for claim, start, _ in spans:
             heapq.heappush(self._aborted.setdefault(claim, []), start)
-        if (loop := self.loop) is not None:
+        if self.options.holds_aborted and (loop := self.loop) is not None:
             loop.continue_while(self._may_process)
 
     def hold_aborted(self, span: Span) -> None:
@@ -530,7 +531,7 @@ class GroupCore:
 
     def _first_aborted(self, claim: Claim) -> float:
         """The lowest aborted offset that is still unfinished; infinite if there is none."""
-        offsets = self._aborted.get(claim)
+        offsets = self._aborted.get(claim) if self.options.holds_aborted else None
         while offsets and claim.progress.is_finished(offsets[0]):
             heapq.heappop(offsets)
         return offsets[0] if offsets else math.inf

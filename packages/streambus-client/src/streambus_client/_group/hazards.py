@@ -76,6 +76,11 @@ class Hazard(Enum):
         "this transaction commits no record of its consumer: an earlier transaction has committed"
         f" or aborted them. Its output can be lost or written twice. {_USE_RECORDS}"
     )
+    ABORTED_INPUT = (
+        "this transaction commits the record of an aborted one. Unless it is a retry, that record"
+        " is lost. For a retry, use `transaction(consumer, records=[record])`; to write something"
+        " else and get the record again, use `transaction()`"
+    )
     FOREIGN_POLL = (
         "records were read outside the block of this consumer's open transaction, by another thread"
         f" or task. That transaction commits them, so they can be lost. {_USE_RECORDS}"

@@ -20,6 +20,8 @@ if TYPE_CHECKING:
 
 STALLED_S = 60.0
 """A consumer that spends this long on one record is reported as stalled."""
+STALLED_ABORTS = 5
+"""A record that has been in this many aborted transactions is reported until it is finished."""
 
 
 @dataclass(slots=True)
@@ -69,7 +71,7 @@ def member_health(
         state, reason = "cut off", "no heartbeat was acknowledged within the session timeout"
     elif partitions and unavailable:
         state, reason = "cut off", unavailable
-    elif partitions and (problem := membership.commit_problem) is not None:
+    elif partitions and (problem := membership.commit_problem or _repeated_abort(membership)):
         state, reason = "stalled", problem
     elif not partitions and membership.unmatched:
         state, reason = "waiting", f"no topic matches {', '.join(membership.unmatched)}"
@@ -85,6 +87,17 @@ def member_health(
         dead_letters=status.dead_letters,
         last_error=status.last_error,
     )
+
+
+def _repeated_abort(membership: Membership) -> str | None:
+    for claim in list(membership.claims.values()):
+        offset, count = claim.aborts
+        if count >= STALLED_ABORTS and not claim.progress.is_finished(offset):
+            return (
+                f"{count} transactions were aborted from offset {offset} of {claim.where}: fix"
+                " their error, or skip the failing record with `done(record)`"
+            )
+    return None
 
 
 def standalone_health(core: ConsumerCore, unreachable: ClientError | None) -> ConsumerHealth:

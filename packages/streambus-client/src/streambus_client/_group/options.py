@@ -27,6 +27,9 @@ OnPartitions: TypeAlias = Callable[[list[TopicPartition]], Any]
 OnError: TypeAlias = Callable[[Any, Exception, int], Any]
 """A callback for a failed attempt: the handler's argument, the error, and the attempt's number."""
 
+AfterAbort: TypeAlias = Literal["hold", "continue"]
+"""Whether the record of an aborted transaction holds back the later ones of its partition."""
+
 NAME_CHARACTERS_MAX = 249
 _GROUP_CHARACTERS_MAX = 32_767
 WORKERS_MAX = 1000
@@ -48,6 +51,7 @@ class GroupOptions:
             has lost them.
         session_timeout_ms: the session timeout to set for the group; None leaves it unchanged.
         wait_for_topics: whether a name or pattern may match no topic.
+        holds_aborted: whether an aborted record must commit before the later ones of its partition.
     """
 
     group: str
@@ -58,6 +62,7 @@ class GroupOptions:
     on_revoked: OnPartitions | None
     session_timeout_ms: int | None = None
     wait_for_topics: bool = False
+    holds_aborted: bool = True
 
     @classmethod
     def make(
@@ -71,6 +76,7 @@ class GroupOptions:
         on_revoked: OnPartitions | None,
         session_timeout_ms: int | None = None,
         wait_for_topics: bool = False,
+        after_abort: AfterAbort = "hold",
     ) -> GroupOptions | None:
         """Validate the arguments and build the options; return None if no group is given.
 
@@ -89,7 +95,13 @@ class GroupOptions:
             )
         if type(wait_for_topics) is not bool:
             raise InvalidArgumentError("wait_for_topics", f"is {wait_for_topics!r}; use a bool")
+        if after_abort not in ("hold", "continue"):
+            raise InvalidArgumentError(
+                "after_abort", f'is {after_abort!r}; use "hold" or "continue"'
+            )
         if group is None:
+            if after_abort != "hold":
+                raise InvalidArgumentError("group", "is missing: after_abort requires it")
             if wait_for_topics:
                 raise InvalidArgumentError("group", "is missing: wait_for_topics requires it")
             if session_timeout_ms is not None:
@@ -111,6 +123,7 @@ class GroupOptions:
             on_revoked,
             session_timeout_ms,
             wait_for_topics,
+            after_abort == "hold",
         )
 
 
@@ -196,7 +209,7 @@ class ConsumerHealth:
 
     Attributes:
         state: ``reading``; ``waiting`` (all partitions are assigned to other members); ``joining``;
-            ``stalled`` (the program has been processing one record for longer than a minute);
+            ``stalled`` (one record has taken over a minute, or its transactions keep aborting);
             ``cut off`` (brokers do not respond or reject requests, or a partition is unavailable);
             ``failed`` (an error ended ``run``); or ``stopped`` (``run`` has returned, or the
             consumer is closed). A queue consumer is ``waiting`` at a limit of its queue or

@@ -127,13 +127,15 @@ class TransactionInput:
             group.check_loop()
         if not has_output:
             self._cancel_retry()
+        elif self._is_retry and group.has_unfinished():
+            group.hazards.report(Hazard.ABORTED_INPUT)
         self.take()
         if (
             has_output
             and self._is_inferred()
             and all(claim.progress.covers(start, stop) for claim, start, stop in self._spans)
         ):
-            if group.is_poll_aborted:
+            if group.is_poll_aborted and group.options.holds_aborted:
                 raise TransactionStateError(
                     "the records of the last poll will be redelivered after an abort, so their"
                     " output would be written twice: poll again first"
@@ -177,10 +179,12 @@ class TransactionInput:
         if group.has_passed_records and self._is_inferred():
             group.hazards.report(Hazard.EARLIER_INPUTS)
         group.has_passed_records = False
+        if committed is False and self.redelivers:
+            self._count_abort()
         if not committed and type(self) is TransactionInput and self._is_inferred():
             self.take()
             count = sum(stop - start for _, start, stop in self._spans)
-            if count == 1 and committed is not None:
+            if count == 1 and committed is not None and group.options.holds_aborted:
                 group.hold_aborted(self._spans[0])
                 self._spans = []
                 self._end(now)
@@ -192,6 +196,14 @@ class TransactionInput:
             self.on_committed(now)
         else:
             self.on_aborted(now)
+
+    def _count_abort(self) -> None:
+        self.take()
+        firsts: dict[Claim, int] = {}
+        for claim, start, _ in self._spans:
+            firsts[claim] = min(start, firsts.get(claim, start))
+        for claim, start in firsts.items():
+            claim.on_abort(start)
 
     def on_committed(self, now: float) -> None:
         """Record that the transaction and its offsets were committed."""
