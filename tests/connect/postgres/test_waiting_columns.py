@@ -180,8 +180,8 @@ def test_maintenance_that_keeps_rows_and_keys_is_quiet(shop):
         "alter table users drop constraint users_pkey, add primary key (id) include (password)",
         "alter table users alter password type varchar(99)",
         "alter table old rename to older; alter table users replica identity full",
-        "create table vault (id int references log); create table next (like log including all);"
-        " alter table log attach partition next for values from (9) to (20)",
+        "create table vault (id int references log)",
+        "create table next partition of log for values from (9) to (20)",
         "alter table users add brief text; alter table users drop brief",
     ):
         shop.sql(each)
