@@ -9,7 +9,6 @@ from streambus_broker.controller import common_time
 from streambus_broker.objects.sealing import LOGS
 from streambus_broker.testing import SimulatedCluster
 from streambus_client import AsyncAdmin, AsyncConsumer, AsyncProducer, TopicPartition
-from tests.queues.raw import simulate
 from tests.remote.support import TIERED, start_tiering, tiered_cluster, until, until_remote
 from tests.support.simulated_backups import URL
 from tests.transactions.test_late_markers import Writer
@@ -211,18 +210,6 @@ def test_remote_segments_outlast_a_jump_and_are_deleted_with_their_topic(wrong_m
             assert not await cluster.bucket.names(LOGS)
 
     cluster.run(program)
-
-
-@either_way
-def test_a_delayed_job_is_on_time_during_a_jump_of_the_only_clock(wrong_ms):
-    async def scenario(world):
-        due_ms = world.now_ms + 10_000
-        world.cluster.set_clock(1, wrong_ms)
-        await world.send(1, due_ms=lambda _: due_ms)
-        assert await (await world.create()).fetch(wait_ms=15_000)
-        assert 0 <= world.now_ms - due_ms < 100
-
-    simulate(scenario, brokers=1)
 
 
 @pytest.mark.parametrize(

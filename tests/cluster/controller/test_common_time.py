@@ -121,17 +121,26 @@ def test_a_jump_of_all_clocks_is_adopted_only_if_it_lasts(hosts, wrong_ms):
     clocks, (low_ms, high_ms) = Clocks(*[0] * hosts), sorted((0, wrong_ms))
     for last_ms in (0, wrong_ms):
         clocks.set(*[wrong_ms] * hosts)
-        assert (clocks.errors(), len(clocks.warned())) == ({(low_ms, 0, high_ms)}, hosts)
+        assert (clocks.errors(), len(clocks.warned())) == ({(low_ms, wrong_ms, high_ms)}, hosts)
         clocks.advance(SETTLE_MS_MAX - 1000)
-        assert clocks.errors() == {(low_ms, low_ms, high_ms)}
+        assert clocks.errors() == {(low_ms, wrong_ms, high_ms)}
         clocks.set(*[last_ms] * hosts)
         assert (clocks.errors(), clocks.warned()) == ({(last_ms,) * 3}, [])
+
+
+@pytest.mark.parametrize("hosts", [1, 3])
+def test_slewing_and_small_steps_raise_no_warning(hosts):
+    clocks = Clocks(*[0] * hosts)
+    for skew_ms in (*range(0, 60_000, 80), 56_000, 60_000):  # chrony slews by up to 8%
+        clocks.set(*[skew_ms + 2000 * host for host in range(hosts)])
+        assert not clocks.warned()
+    assert {each.steps.total_ms for each in clocks.all} == {0}
 
 
 def test_a_small_jump_is_adopted_sooner():
     clocks = Clocks(0)
     clocks.set(60_000)
-    assert clocks.errors() == {(0, 0, 60_000)}
+    assert clocks.errors() == {(0, 60_000, 60_000)}
     clocks.advance(SETTLE_MS_MIN)
     assert clocks.errors() == {(60_000,) * 3}
 
@@ -143,7 +152,7 @@ def test_a_process_that_starts_during_a_jump_learns_of_it(restarted, wrong_ms):
     clocks.set(wrong_ms)
     clocks.all[restarted] = clocks.new(restarted)
     clocks.advance()
-    assert clocks.errors() == {(min(0, wrong_ms), 0, max(0, wrong_ms))}
+    assert clocks.errors() == {(min(0, wrong_ms), wrong_ms, max(0, wrong_ms))}
 
 
 def test_after_a_long_downtime_a_single_broker_waits_before_it_expires_data():

@@ -1,8 +1,9 @@
 """The broker's time of day, such that one wrong clock deletes nothing. Its clocks are injected.
 
 The time is a range. Code stamps data with `ClusterClock.latest_ms`, and expires data by
-`ClusterClock.earliest_ms`, so doubt only keeps data for longer. Due times use the best estimate,
-`ClusterClock.now_ms`. Timeouts, sessions and leases use the monotonic clock instead.
+`ClusterClock.earliest_ms`, so doubt only keeps data for longer. Due times use
+`ClusterClock.now_ms`, the median of the hosts' wall clocks, which follows a jump at once. Timeouts,
+sessions and leases use the monotonic clock instead.
 
 1. The monotonic clock reveals a jump of the wall clock. The broker's range then includes the times
    with and without the jump, until the jump is undone, is confirmed by other hosts, or has lasted.
@@ -17,6 +18,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from streambus_broker.controller.clock_steps import TOLERANCE_MS, ClockSteps
 from streambus_protocol import NamedTuple
 
 if TYPE_CHECKING:
@@ -25,12 +27,8 @@ if TYPE_CHECKING:
     from streambus_broker.controller.brokers import BrokerRecord
 
 UNKNOWN_MS = -1
-TOLERANCE_MS = 5_000
-"""Two times agree if they differ by no more than this."""
 SETTLE_MS_MIN, SETTLE_MS_MAX = 5 * 60_000, 60 * 60_000
 """A jump is adopted once it has lasted for its own size, within these limits."""
-_FOLLOW_BACK_MS = 2 * 60_000
-"""The estimate follows a jump back sooner: if that was a correction, jobs are delivered early."""
 _DOWNTIME_MS_MAX = 30 * 60_000
 """A longer gap between two runs may be a jump."""
 _SKEW_MS = 2 * TOLERANCE_MS
@@ -42,7 +40,7 @@ class TimeRange(NamedTuple):
     """The plausible times at one moment.
 
     Attributes:
-        time_ms: The best estimate.
+        time_ms: The best estimate: the wall clock, or the median of several.
         earliest_ms: The earliest plausible time.
         latest_ms: The latest plausible time.
         is_confirmed: Whether several hosts support the range.
@@ -102,11 +100,11 @@ def agree(hosts: Sequence[TimeRange], previous: TimeRange | None) -> TimeRange:
 
 
 def _union(ranges: Sequence[TimeRange]) -> TimeRange:
-    """Cover all ranges. The widest gives the estimate: a new process has missed earlier jumps."""
+    """Cover the ranges of one host's processes, since a new process has missed earlier jumps."""
     if len(ranges) == 1:
         return ranges[0]
     return TimeRange(
-        max(ranges, key=lambda each: each.width_ms).time_ms,
+        ranges[0].time_ms,
         min(each.earliest_ms for each in ranges),
         max(each.latest_ms for each in ranges),
     )
@@ -119,6 +117,10 @@ class ClusterClock:
         wall_ms: The wall clock.
         steady_s: The monotonic clock.
         unmocked_ms: Returns the real time while a test mocks the wall clock, and otherwise None.
+        is_only_host: Returns whether all brokers share this wall clock.
+
+    Attributes:
+        steps: The steps of `now_ms`, up to the last reading of the time.
     """
 
     def __init__(
@@ -126,12 +128,15 @@ class ClusterClock:
         wall_ms: Callable[[], int],
         steady_s: Callable[[], float],
         unmocked_ms: Callable[[], int | None] = lambda: None,
+        is_only_host: Callable[[], bool] = lambda: False,
     ) -> None:
+        self.steps = ClockSteps()
+        self._is_only_host = is_only_host
         self._wall_ms = wall_ms
         self._steady_s = steady_s
         self._unmocked_ms = unmocked_ms
         self._read_at_ms = self._steady_ms()
-        self._jumped_at_ms = self._follows_at_ms = self._held_until_ms = self._read_at_ms
+        self._jumped_at_ms = self._held_until_ms = self._read_at_ms
         self._wall_offset_ms = (unmocked_ms() or wall_ms()) - self._read_at_ms
         self._jump_ms = 0  # the sum of the jumps that are not adopted yet
         self._doubted_ms = self._lasted_ms = 0  # see `resume_from`
@@ -166,7 +171,12 @@ class ClusterClock:
         """
         if self._agreed is None:
             return self.mocked_ms() or UNKNOWN_MS
+        self._recent()  # notices a jump
         return self.mocked_ms() or self._agreed.time_ms + self._steady_ms() - 1  # for rounding
+
+    def doubt_ms(self) -> int:
+        """The distance between the earliest and the latest plausible time."""
+        return self._recent()[1].width_ms
 
     def arrival_ms(self) -> int:
         """Like `latest_ms`, for records: their producers may follow a mocked clock."""
@@ -177,15 +187,15 @@ class ClusterClock:
     def next_in_series_ms(self, last_ms: int) -> int | None:
         """The stamp for a series that cannot go back, such as restore points; None if unknown.
 
-        One stamp from the future would distort all later ones. So the estimate counts, unless the
-        series' last stamp shows that it is behind, or is negative for a new series.
+        One stamp from the future would distort all later ones. So the earliest time counts, unless
+        the series' last stamp shows that it is behind, or is negative for a new series.
         """
         if self._agreed is None or self._unmocked_ms() is not None:
             return None
         now = self._plausible()
-        if now.width_ms <= TOLERANCE_MS:
+        if now.width_ms <= TOLERANCE_MS or 0 <= last_ms <= now.earliest_ms + TOLERANCE_MS:
             return now.earliest_ms
-        return now.time_ms if 0 <= last_ms <= now.time_ms + TOLERANCE_MS else now.latest_ms
+        return now.latest_ms
 
     def mocked_ms(self) -> int | None:
         """The wall clock while a test mocks it; otherwise None."""
@@ -207,8 +217,8 @@ class ClusterClock:
         if self._jump_ms:
             side = "forward" if self._jump_ms > 0 else "back"
             return (
-                f"its clock jumped {side} by {abs(self._jump_ms) / 1000:,.0f} s; the new time is"
-                f" adopted in {(self._settles_at_ms() - self._read_at_ms) // 1000} s"
+                f"its clock jumped {side} by {abs(self._jump_ms) / 1000:,.0f} s; expiry adopts"
+                f" the new time in {(self._settles_at_ms() - self._read_at_ms) // 1000} s"
             )
         if agreed.width_ms > _SKEW_MS:
             return f"clocks differ by {agreed.width_ms / 1000:,.0f} s, and no majority decides"
@@ -266,7 +276,8 @@ class ClusterClock:
         hosts = [_union(each) for each in reports if each]
         if 2 * len(hosts) <= len(sources):
             return NO_TIME
-        self._agreed, self._cached = agree(hosts, self._agreed), None
+        self._agreed = agree(hosts, self._agreed)
+        self._read()
         result = self._agreed.shifted(self._steady_ms())
         is_guess = result.time_ms == result.earliest_ms and result.width_ms > SETTLE_MS_MAX
         return result._replace(time_ms=UNKNOWN_MS) if is_guess else result
@@ -277,7 +288,8 @@ class ClusterClock:
 
     def adopt(self, decided: TimeRange) -> None:
         """Adopt the result of the controller's `decide`."""
-        self._agreed, self._cached = self._to_offsets(decided) or self._agreed, None
+        self._agreed = self._to_offsets(decided) or self._agreed
+        self._read()
 
     def _to_offsets(self, received: TimeRange) -> TimeRange | None:
         time_ms = max(received.time_ms, received.earliest_ms)
@@ -320,14 +332,25 @@ class ClusterClock:
         step_ms = offset_ms - self._wall_offset_ms
         if abs(step_ms) > TOLERANCE_MS + (at_ms - self._read_at_ms) * _SLEW_RATIO_MAX:
             self._jump_ms, self._jumped_at_ms = self._jump_ms + step_ms, at_ms
-            self._follows_at_ms = at_ms + _FOLLOW_BACK_MS
         self._wall_offset_ms, self._read_at_ms, self._cached = offset_ms, at_ms, None
         if self._jump_ms and self._is_jump_over():
             self._jump_ms = 0
+        if self._agreed is not None:
+            self._follow_steps(self._agreed)
         former_ms = offset_ms - self._jump_ms
-        earliest_ms, latest_ms = min(former_ms, offset_ms), max(former_ms, offset_ms)
-        is_recent = at_ms < self._follows_at_ms
-        return TimeRange(former_ms if is_recent else earliest_ms, earliest_ms, latest_ms)
+        return TimeRange(offset_ms, min(former_ms, offset_ms), max(former_ms, offset_ms))
+
+    def _follow_steps(self, agreed: TimeRange) -> None:
+        """Update `steps`. A late keepalive also moves the cluster's time, but no host's clock."""
+        own_ms = self._wall_offset_ms
+        if abs(own_ms - agreed.time_ms) <= TOLERANCE_MS:
+            self.steps.observe(self._read_at_ms, own_ms)
+        elif agreed.is_confirmed:
+            if agreed.width_ms > TOLERANCE_MS:  # most hosts report a jump
+                self.steps.observe(self._read_at_ms, agreed.time_ms)
+        elif self._is_only_host():  # its producers use the new time before the next keepalive
+            self._agreed = _union([TimeRange(own_ms, own_ms, own_ms), agreed])
+            self.steps.observe(self._read_at_ms, own_ms)
 
     def _is_jump_over(self) -> bool:
         if abs(self._jump_ms) <= TOLERANCE_MS:

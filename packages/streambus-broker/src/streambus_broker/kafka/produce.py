@@ -333,7 +333,7 @@ class ProduceCall(OrderedCall):
             and node.settings.is_unset(log.topic, _AHEAD_KEY)
         ):
             settings = settings.overridden({_AHEAD_KEY: _AHEAD_MS_MAX})
-        check_limits(settings, stored, header, now_ms)
+        check_limits(settings, stored, header, now_ms, node.time.doubt_ms())
 
     def _check_unknown_producer(
         self, index: int, stream: ProducerPartition, sequence: int, *, leads: bool

@@ -125,7 +125,7 @@ class PartitionLog:
     remote: RemoteLog | None = None
     clock_ms: Callable[[], int] = field(default=_WALL_CLOCK_MS, repr=False)
     is_clock_checked: Callable[[], bool] = field(default=lambda: True, repr=False)
-    rewrite: Callable[[bytes, BatchHeader, int], bytes] | None = field(init=False, repr=False)
+    rewrite: Callable[[bytes, BatchHeader, int, int], bytes] | None = field(init=False, repr=False)
     allows_fast_paths: bool = field(init=False, repr=False)
     markers: MarkerIndex = field(default_factory=MarkerIndex, init=False, repr=False)
     prefix: bytes = field(init=False, repr=False)

@@ -56,8 +56,12 @@ class RecordSizeError(ProtocolError):
         )
 
 
-def check_limits(settings: TopicSettings, batch: bytes, header: BatchHeader, now_ms: int) -> None:
+def check_limits(
+    settings: TopicSettings, batch: bytes, header: BatchHeader, now_ms: int, doubt_ms: int
+) -> None:
     """Check the records of a verified batch; it is decoded only if the header does not suffice.
+
+    The true time may be up to ``doubt_ms`` before ``now_ms``; a timestamp may suit any such time.
 
     Raises:
         TimestampError, RecordSizeError, DelayError: A record exceeds a limit.
@@ -69,7 +73,7 @@ def check_limits(settings: TopicSettings, batch: bytes, header: BatchHeader, now
         if size_bytes > settings.decompressed_bytes_max:
             raise RecordSizeError(size_bytes, settings.decompressed_bytes_max)
     before_ms, after_ms = settings.timestamp_before_ms_max, settings.timestamp_after_ms_max
-    low = -math.inf if before_ms == -1 else now_ms - before_ms
+    low = -math.inf if before_ms == -1 else now_ms - doubt_ms - before_ms
     high = math.inf if after_ms == -1 else now_ms + after_ms
     may_exceed = before_ms != -1 or header.max_timestamp_ms > high
     if may_exceed and settings.message_timestamp_type == "create_time":

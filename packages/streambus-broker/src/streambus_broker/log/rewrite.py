@@ -45,8 +45,8 @@ class MissingKeyError(ProtocolError):
         )
 
 
-def rewrite_for(settings: TopicSettings) -> Callable[[bytes, BatchHeader, int], bytes] | None:
-    """Choose the rewriting that a topic needs: ``rewrite(batch, header, now_ms)``, or None.
+def rewrite_for(settings: TopicSettings) -> Callable[[bytes, BatchHeader, int, int], bytes] | None:
+    """Choose a topic's rewriting: ``rewrite(batch, header, now_ms, doubt_ms)``, or None.
 
     The returned function raises `MissingKeyError` if a compacted topic would get a record without a
     key, and the errors of `check_limits`. A topic that validates schemas or flushes also gets a
@@ -59,9 +59,9 @@ def rewrite_for(settings: TopicSettings) -> Callable[[bytes, BatchHeader, int], 
     if is_plain and not (append_time or compacts or has_limits or settings.flushes):
         return None
 
-    def rewrite(batch: bytes, header: BatchHeader, now_ms: int) -> bytes:
+    def rewrite(batch: bytes, header: BatchHeader, now_ms: int, doubt_ms: int = 0) -> bytes:
         if has_limits:
-            check_limits(settings, batch, header, now_ms)
+            check_limits(settings, batch, header, now_ms, doubt_ms)
         if compacts:
             check_keys(batch)
         if codec is not None and header.codec != codec:

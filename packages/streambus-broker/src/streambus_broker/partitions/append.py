@@ -118,7 +118,7 @@ def append(node: Node, replica: Replica, batch: bytes | memoryview, acks: int) -
         if log.settings.schema_validation != "off":
             node.schema_check.check(log.topic, log.settings, batch)
         now_ms = node.time.arrival_ms()
-        batch = log.rewrite(bytes(batch), header, now_ms)
+        batch = log.rewrite(bytes(batch), header, now_ms, node.time.doubt_ms())
         header = read_batch_header(batch)
         if log.settings.message_timestamp_type == "append_time":
             append_time_ms = now_ms

@@ -27,7 +27,7 @@ from typing import TYPE_CHECKING
 
 from streambus_broker.config.features import Feature
 from streambus_broker.config.listeners import DEFAULT, KAFKA
-from streambus_broker.controller.common_time import ClusterClock
+from streambus_broker.controller.common_time import ClusterClock, clock_sources
 from streambus_broker.controller.election import min_in_sync_of
 from streambus_broker.controller.lease import NEVER_S
 from streambus_broker.controller.link_records import REWINDING
@@ -248,7 +248,12 @@ class Node:
         self.session_clock = SessionClock(self.loop, lambda: self.closing)
         self.leads_until_s = NEVER_S
         self.lease_lapses = 0
-        self.time = ClusterClock(self.clock_ms, self.steady_s, environment.unmocked_ms)
+        self.time = ClusterClock(
+            self.clock_ms,
+            self.steady_s,
+            environment.unmocked_ms,
+            lambda: len(clock_sources(self.state.brokers.values())) == 1,
+        )
         self.changed_count = 0
         self.replica_throttles = ReplicaThrottles(state, config.node_id)
         self.retention_deleted_bytes = self.compaction_removed_bytes = 0

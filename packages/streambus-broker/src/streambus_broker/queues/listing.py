@@ -135,7 +135,7 @@ class JobListing:
                 return
             run = batch.first_run(offset, min(end, batch.header.next_offset))
             is_skipped = self._scanner.skips(batch.header, batch.is_aborted)
-            times = () if is_skipped else batch.delivery_times_ms(run)
+            times = () if is_skipped else self._scanner.due_times_ms(batch, run)
             for at, due_ms in enumerate(times, run.start):
                 if due_ms > now_ms:
                     if self._is_full:

@@ -12,9 +12,10 @@ import struct
 import zlib
 from array import array
 from bisect import bisect_left, bisect_right, insort
-from itertools import compress, islice, takewhile
+from itertools import chain, compress, islice, takewhile
 from typing import TYPE_CHECKING
 
+from streambus_broker.controller.clock_steps import ClockSteps, setback_ms
 from streambus_broker.coordinators.page_format import BITMAP_BYTES, DEAD_STATE, DEFLATE, SLOT_BITS
 from streambus_protocol import QueuePage
 
@@ -49,6 +50,7 @@ _SLOTS = array("H", range(PAGE_OFFSETS))
 _KEYED_LAYOUT = struct.pack("<q", -2)
 """Begins version 2 of the stored timers, which also has the keys. No timer is negative."""
 _REKEYED_PAGES_MAX = 64  # in one change
+_RETIMED_PAGES_MAX = 16  # in one step
 
 
 class Page:
@@ -64,22 +66,27 @@ class Page:
             `UNREAD` offset's entry has no meaning, and a page of only such offsets needs none.
         timers: ``due_ms * 1024 + slot`` of the waiting records, ascending.
         has_stored_keys: Whether the stored timers include the keys.
+        steps_ms: The `ClockSteps.total_ms` for which the timers are right.
+        earlier_timers: The timers from before the last step, by the total when they were set.
     """
 
     __slots__ = (
         "base",
         "bitmap",
+        "earlier_timers",
         "failures",
         "has_stored_keys",
         "keys",
         "slots",
         "states",
+        "steps_ms",
         "timers",
     )
 
     def __init__(self, base: int) -> None:
         self.base = base
-        self.bitmap = 0
+        self.bitmap = self.steps_ms = 0
+        self.earlier_timers: dict[int, array[int]] = {}
         self.has_stored_keys = False
         self.slots, self.keys, self.timers = array("H"), array("Q"), array("q")
         self.states, self.failures = bytearray(), bytearray()
@@ -107,6 +114,22 @@ class Page:
             return  # each waiting record has a timer
         waiting = set(compress(self.slots, (each in (DELAYED, BACKOFF) for each in self.states)))
         self.timers = array("q", [each for each in self.timers if each % PAGE_OFFSETS in waiting])
+
+    def retime(self, steps_ms: int) -> bool:
+        """Move each timer back as far as the clock has gone back since; return whether any moved.
+
+        A step that is undone therefore leaves the earlier timers as they were.
+        """
+        rest, before, moved = set(self.timers), self.timers, {}
+        self.earlier_timers.pop(self.steps_ms, None)
+        for then_ms, timers in (*self.earlier_timers.items(), (self.steps_ms, before)):
+            if waiting := rest.intersection(timers):
+                rest -= waiting
+                by = setback_ms(then_ms, self.steps_ms) - setback_ms(then_ms, steps_ms) << SLOT_BITS
+                moved[then_ms] = array("q", [max(e + by, e % PAGE_OFFSETS) for e in waiting])
+        self.steps_ms, self.earlier_timers = steps_ms, moved
+        self.timers = array("q", sorted(chain(*moved.values())))
+        return self.timers != before
 
     def encode(self, *, with_timers: bool, with_keys: bool) -> QueuePage:
         """Build the stored form. Timers and keys are large, so only an addition rewrites them."""
@@ -155,6 +178,9 @@ def _slots_of(bitmap: int) -> Iterable[int]:
 class PageTable:
     """All pages of a queue's partition, indexed by state and by due time.
 
+    Args:
+        steps: The steps of the clock by which records are due.
+
     Attributes:
         pages: The pages by base offset, ascending.
         counts: The number of records in each state.
@@ -162,7 +188,7 @@ class PageTable:
         dirty: The base offsets of the pages to store, and whether each has a new timer or key.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, steps: ClockSteps | None = None) -> None:
         self.pages: dict[int, Page] = {}
         self.counts = [0] * len(_STATES)
         self.by_state: list[dict[int, Page]] = [{} for _ in _STATES]
@@ -171,9 +197,13 @@ class PageTable:
         self._last_found = [0] * len(_STATES)
         self._unfinished: dict[int, Page] = {}  # ``pages`` without leading pages of dead records
         self._due: list[tuple[int, int]] = []  # heap of (earliest due time, base); may be stale
+        self._steps = steps or ClockSteps()
+        self._steps_ms = self._steps.total_ms
+        self._to_retime: list[Page] = []
 
     def load(self, page: Page) -> None:
         """Add a stored page that follows all others."""
+        page.steps_ms = self._steps_ms
         self.pages[page.base] = self._unfinished[page.base] = page
         for state in set(page.states):
             self.counts[state] += page.states.count(state)
@@ -346,10 +376,24 @@ class PageTable:
 
     def add_timer(self, page: Page, index: int, due_ms: int) -> None:
         """Set the due time of a record that has none."""
+        self._retime(page)
         timer = due_ms << SLOT_BITS | page.slots[index]
         insort(page.timers, timer)
         self.dirty[page.base] = True
         if page.timers[0] == timer:
+            self._index_timers(page)
+
+    def follow_clock(self) -> bool:
+        """Adapt some pages to a step of the clock; return whether all timers are right."""
+        if self._steps_ms != self._steps.total_ms:
+            self._steps_ms, self._to_retime = self._steps.total_ms, list(self.pages.values())
+        for _ in range(min(len(self._to_retime), _RETIMED_PAGES_MAX)):
+            self._retime(self._to_retime.pop())
+        return not self._to_retime
+
+    def _retime(self, page: Page) -> None:
+        if page.steps_ms != self._steps.total_ms and page.retime(self._steps.total_ms):
+            self.dirty[page.base] = True
             self._index_timers(page)
 
     def next_due_ms(self) -> float:

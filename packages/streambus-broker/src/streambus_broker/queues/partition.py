@@ -181,6 +181,7 @@ class SharePartition:
             part.progress,
             lambda *ends: self._scanner.count_empty(*ends),
             self._fit_wait_ms,
+            node.time.steps,
         )
         self._holders = Holders(part.holders)
         self.writer = StateWriter(node, self._replica, store, self.owner, state, self._holders)
@@ -193,7 +194,9 @@ class SharePartition:
         if state.cursor < 0 and part.is_new:
             state.cursor = self._log.earliest_offset
         elif state.cursor < 0:
-            find_start = partial(self._start_offset, context.now_ms())
+            # The earliest plausible time, so that a clock that has jumped ahead skips no records.
+            now_ms = node.time.mocked_ms() or node.time.latest_ms() - node.time.doubt_ms()
+            find_start = partial(self._start_offset, now_ms)
             self._scanner.start_at(await when_downloaded(find_start))
         state.cursor = min(state.cursor, self._log.next_offset)
         while True:
@@ -308,7 +311,7 @@ class SharePartition:
 
     def _advance(self, wanted: int) -> bool:
         """Expire locks, delays and deleted records, and scan; return whether any is available."""
-        state, now_s, now_ms = self.state, self._node.session_clock.now_s(), self._context.now_ms()
+        state, now_s = self.state, self._node.session_clock.now_s()
         self._holders.expire(now_s)
         if state.lock_deadline_s <= now_s:
             state.expire_locks(now_s, self._context.failure_time_ms())
@@ -318,7 +321,7 @@ class SharePartition:
         if self.closed or self.writer.problem or len(state.table.dirty) > _DIRTY_PAGES_MAX:
             self.writer.flush()
             return False
-        unread = state.unread_position
+        unread, now_ms = state.unread_position, self._context.now_ms()
         may_pass = not (state.settings.order == "key" and self._holders.is_in_grace)
         try:
             is_current = state.expire_before(self._log.earliest_offset, now_ms)

@@ -343,7 +343,16 @@ class LogScanner:
 
     def _keys_and_due_times(self, batch: Batch, run: range) -> tuple[Sequence[int], Sequence[int]]:
         keys = batch.key_hashes(run) if self._state.settings.order == "key" else ()
-        return keys, batch.delivery_times_ms(run) if self.honours_delays else ()
+        return keys, self.due_times_ms(batch, run) if self.honours_delays else ()
+
+    def due_times_ms(self, batch: Batch, run: range) -> Sequence[int]:
+        """The due times of records, less any step back of the clock since they were sent."""
+        times_ms, steps = batch.delivery_times_ms(run), self._context.node.time.steps
+        if times_ms and (back_ms := steps.setback_since_ms(batch.header.max_timestamp_ms)):
+            # The HTTP API may stamp a record by the former clock, and delay it by the new one.
+            sent_ms = batch.header.base_timestamp_ms
+            return [each - back_ms if each >= sent_ms else each for each in times_ms]
+        return times_ms
 
     def load_keys(self) -> Steps[None]:
         """Read the keys that were not stored. Unread and lost records get none.

@@ -64,6 +64,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Sequence
 
     from streambus_broker.config.scoped import GroupSettings
+    from streambus_broker.controller.clock_steps import ClockSteps
     from streambus_broker.network.steps import Steps
     from streambus_protocol import Acknowledgement, QueuePage
 
@@ -104,6 +105,7 @@ class QueueState:
         count_empty: Counts the offsets of a range that are known to hold no job.
         fit_wait_ms: Given a failed record's offset and wait, returns the wait that its retention
             allows, or None to give it up.
+        clock_steps: The steps of the clock by which records are due.
 
     Attributes:
         settings: The current settings; see `change_settings`.
@@ -119,10 +121,11 @@ class QueueState:
         progress: QueueProgress,
         count_empty: Callable[[int, int], int] = lambda _start, _stop: 0,
         fit_wait_ms: Callable[[int, int], int | None] = lambda _offset, wait_ms: wait_ms,
+        clock_steps: ClockSteps | None = None,
     ) -> None:
         self.settings = settings
         self.cursor = progress.cursor
-        self.table = PageTable()
+        self.table = PageTable(clock_steps)
         self.lock_deadline_s = math.inf
         self.succeeded: set[int] = set()
         self._totals = dict(zip(QueueTotals._fields, progress.totals, strict=True))
@@ -333,6 +336,8 @@ class QueueState:
 
         During a load, their keys are left to `restore_order`.
         """
+        if not self.table.follow_clock():
+            return False
         for _ in range(_STEP_RECORDS):
             if self.table.next_due_ms() > now_ms:
                 return True
