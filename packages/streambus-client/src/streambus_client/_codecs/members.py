@@ -26,7 +26,8 @@ def lacking_members(own: Schema, other: Schema, *, if_replaced: bool = False) ->
 
     An Avro alias or a reserved Protobuf number accounts for a former member.
     """
-    ours, theirs, found = _members(own), _members(other), []
+    ours, theirs = _members(own), _members(other)
+    found: list[str] = []
     for path in sorted(ours.keys() & theirs.keys()):
         new, old = (
             {e["id"]: e["name"] for e in side[path] if "id" in e} for side in (ours, theirs)
