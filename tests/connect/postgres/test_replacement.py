@@ -185,33 +185,46 @@ def test_migrations_need_no_remedy_but_truncated_rows_stay_until_one(copies):
     copies.settle("kept")
 
 
-def test_archive_of_a_dropped_partition_is_healthy_until_a_truncate(copies):
-    def migrate(column):
-        copies.sql(f"alter table copy.t add {column} int; alter table t add {column} int default 7")
-
-    def health(column):
-        for name in SINKS:
-            copies.running[name].wait(lambda x=name: f"'{column}': 7" in str(copies.rows(x, "t")))
-        wait_for(copies, SINKS, ("shop.public.t", "stale", "truncate"))
-        return [not copies.running[each].status.tables[0].is_error for each in SINKS]
-
+def test_archive_of_a_dropped_partition_is_healthy_but_a_truncate_needs_a_setting(copies):
+    copies.settings["lake"]["keep_truncated_rows"] = True
+    copies.both("create table u (id int primary key)")
     copies.sql("""create table t (id int primary key) partition by list (id);
         create table old partition of t for values in (1); create table new partition of t default;
-        create table copy.t (id int primary key); insert into t values (1), (2)""")
-    copies.settle("t")
-    copies.sql("drop table old")
-    wait_for(copies, ["shop"], ("public.t", "stale", "detach"))
-    migrate("a")
-    assert health("a") == [True, True]
+        create table copy.t (id int primary key);
+        insert into t values (1), (2); insert into u values (1)""")
+    copies.settle("t", "u")
     copies.stop(*SINKS)  # so that they see only the marker that follows the TRUNCATE
-    copies.sql("truncate t; insert into t values (3)")
-    copies.pipeline.records("shop.public.t", 4)
-    migrate("b")
-    copies.pipeline.records("shop.public.t", 5)
-    copies.settings["lake"]["keep_truncated_rows"] = True
+    copies.sql("drop table old; truncate u; insert into u values (2)")
+    copies.running["shop"].wait(
+        lambda: {each[2] for each in copies.states("shop")} == {"detach", "truncate"}
+    )
+    for table in "tu":
+        copies.sql(f"alter table copy.{table} add n int; alter table {table} add n int default 7")
+    for table in "tu":
+        copies.pipeline.records(f"shop.public.{table}", 3)
     copies.start()
-    assert health("b") == [False, True]
-    assert [ids(copies, each) for each in SINKS] == [[1, 2, 3]] * 2
+    for name in SINKS:
+        (running := copies.running[name]).wait_for_records(3)
+        errors = {each.table: each.is_error for each in running.status.tables}
+        assert errors == {"shop.public.t": False, "shop.public.u": name == "copy"}
+        assert ids(copies, name) == ids(copies, name, "u") == [1, 2]
+
+
+def test_new_column_alarms_no_sink_with_triggers_or_other_writers(copies):
+    copies.settings["copy"]["triggers"] = True
+    copies.settings["shop"]["topic_config"] = {"cleanup_policy": "compact"}
+    copies.both(TABLE)
+    copies.sql("insert into t values (1)")
+    copies.settle("t")
+    lake = copies.pipeline.folder / "lake" / "shop.public.t"
+    write_deltalake(lake, pa.table({"id": [9]}), mode="append")
+    copies.sql("alter table copy.t add n int; alter table t add n int default 7")
+    for each in SINKS:
+        copies.running[each].wait_for_records(2)
+    assert not list(copies.remedies())
+    copies.sql("alter table t alter id type int using id + 1")
+    wait_for(copies, ["copy"], ("shop.public.t", "stale", "snapshot"))
+    wait_for(copies, ["lake"], ("shop.public.t", "stale", "rows"))
 
 
 def test_sink_asks_for_a_new_key_only_after_the_snapshot_has_removed_duplicates(copies):

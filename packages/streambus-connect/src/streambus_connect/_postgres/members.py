@@ -88,6 +88,7 @@ class Members:
         self._dropped_lsn = 0
         self._compared: object = None
         self.can_replace = False
+        self.backfills: set[str] = set()  # the pending tables that only lack new columns' defaults
         self.paused: dict[str, TableState] = {}
         self.failures: dict[str, _Failure] = {}
 
@@ -113,6 +114,7 @@ class Members:
         position.tables = known | {each.name: each.member() for each in added}
         self.paused |= {x.name: _locked(x.name) for x in ready if x.name not in position.tables}
         position.pending = [each for each in position.pending if each in known]
+        self.backfills.intersection_update(position.pending)
         if position.suspended and position.suspended.table not in known:
             position.suspended = None
         if position.cursor and position.cursor.table not in known:
@@ -170,6 +172,7 @@ class Members:
         position = self._position
         begun = [each.table for each in (position.cursor, position.suspended) if each]
         is_included = self.can_replace or event != "truncate"
+        self.backfills.discard(name)
         is_due = name in position.pending and name not in begun and is_included
         if name in position.tables and not (is_due and not position.tables[name].keeps_rows):
             position.tables[name].miss(event)
@@ -260,7 +263,12 @@ class Members:
         is_repairable = member.missed in (None, "emptied", "detach")
         is_wanted = settings.snapshot and self._choices.snapshot_on_change and is_repairable
         if name in position.pending or (is_wanted and table.layout.key and self._can_copy(table)):
+            is_sound = not member.missed and (
+                name in self.backfills or name not in position.pending
+            )
             self._copy_again(name, replace(member))
+            if is_sound and drift.has_only_defaults:
+                self.backfills.add(name)
         else:
             was_sound = member.lacks_defaults or is_repairable
             member.miss("alter")
@@ -295,6 +303,7 @@ class Members:
         for cursor in (position.cursor, position.suspended):
             if cursor and cursor.table == name:
                 cursor.order = ""  # which no key has, so the copy starts over
+        self.backfills.discard(name)
         member.uncopied = ()
         position.tables[name] = member  # a new object ends a round whose snapshot may be older
 

@@ -162,7 +162,15 @@ class Reader:
         truncated = {self._topics[each] for each in batch.truncated if each in self._topics}
         presumed = {self._publication.topic(x) for x in keeping if members[x].is_presumed}
         return SnapshotEvents(
-            self._tables, unfinished, started, ended, kept, self._defined, truncated, presumed
+            self._tables,
+            unfinished,
+            started,
+            ended,
+            kept,
+            self._defined,
+            truncated,
+            presumed,
+            {self._publication.topic(x) for x in batch.started & self.members.backfills},
         )
 
     def _reconcile(self) -> None:

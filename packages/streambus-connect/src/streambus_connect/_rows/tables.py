@@ -80,6 +80,7 @@ class SnapshotEvents:
         definitions: The definition of each topic's table.
         truncated: The started topics whose table was truncated.
         presumed: Those of ``kept`` for which the source knows of no truncated or detached rows.
+        backfills: The started topics whose snapshot only fills new columns, and outdates no row.
     """
 
     tables: Mapping[str, TableId] = field(default_factory=dict)
@@ -90,6 +91,7 @@ class SnapshotEvents:
     definitions: Mapping[str, TableDefinition] = field(default_factory=dict)
     truncated: Collection[str] = ()
     presumed: Collection[str] = ()
+    backfills: Collection[str] = ()
 
 
 class TableSource(Source):

@@ -112,6 +112,10 @@ class Marker(msgspec.Struct, frozen=True, kw_only=True):
         """Without ``removal_ms``, any repeated snapshot may have been a TRUNCATE."""
         return self.time_ms * self.is_repeat if self.removal_ms is None else self.removal_ms
 
+    def only_updates(self, seen_ms: int) -> bool:
+        """Whether no row is outdated for a sink that has followed the snapshot of that time."""
+        return self.is_repeat and self.last_removal_ms <= seen_ms
+
     def start(self, where: TopicPartition) -> int:
         """The records from this offset on add up to the table, once the snapshot is complete."""
         return self.starts[where.partition] if where.partition < len(self.starts) else 0
@@ -358,7 +362,8 @@ class MarkerWriter:
             )
             if name in events.started and is_topic_name(topic):
                 marker = self._started(marker, last := markers.get(name))
-                removes = name in events.truncated or (marker.is_repeat and not marker.keeps_rows)
+                is_harmless = marker.keeps_rows or name in events.backfills
+                removes = name in events.truncated or (marker.is_repeat and not is_harmless)
                 earlier_ms = last.last_removal_ms if last else 0
                 marker = replace(marker, removal_ms=marker.time_ms if removes else earlier_ms)
             changed[name] = marker

@@ -111,7 +111,13 @@ class Replacement:
             x.keeps_rows or x.missed not in (None, "others") for x in entries.values()
         )
         has_expired = any(each.start > firsts.get(where, 0) for where, each in retained.items())
-        if missed and (
+        if (
+            missed
+            and not has_doubt
+            and all(marker.only_updates(x.snapshot_ms) for x in entries.values())
+        ):
+            missed = "others"  # the sink has applied every delete, so expired records hide none
+        elif missed and (
             has_doubt or has_expired or is_compacted(self._task.admin, marker.topic) is not False
         ):
             missed = "rows"

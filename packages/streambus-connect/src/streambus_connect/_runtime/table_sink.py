@@ -241,7 +241,7 @@ class TableAttempt(OrderedAttempt):
             if marker.keeps_rows and (self._sink.keeps_truncated or not has_removal):
                 if has_removal or not marker.is_presumed:
                     coverage.on_rows_kept(positions, marker.time_ms)
-            else:
+            elif has_removal or not marker.only_updates(seen_ms):
                 reason: Missed = "truncate" if keeps_rows else "snapshot"
                 coverage.on_snapshot_missed(positions, marker.time_ms, reason)
         elif step in ("wait", "replace"):
