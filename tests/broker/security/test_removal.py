@@ -9,11 +9,11 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from streambus_broker import EmbeddedBroker
+from streambus_broker.controller.revocations import ineffective_revocations
 from streambus_broker.controller.state import ClusterState
 from streambus_broker.security import authority
 from streambus_broker.security.credentials import issued_at_s
 from streambus_broker.security.principal import parse_owner
-from streambus_broker.security.revocations import ineffective_revocations
 from streambus_client import Admin, Security
 from streambus_client.errors import BrokerError, ClientError, NotAllowedError
 from streambus_protocol import ErrorResponse, MetadataRequest

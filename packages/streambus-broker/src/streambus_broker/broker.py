@@ -22,6 +22,7 @@ from streambus_broker.config.addresses import OFF, split_address
 from streambus_broker.config.advertised import check_advertised, is_certified, resolve_advertised
 from streambus_broker.config.listeners import DEFAULT, KAFKA
 from streambus_broker.controller.commands import DeleteTopic
+from streambus_broker.controller.revocations import ineffective_revocations
 from streambus_broker.controller.settings_resolver import SettingsResolver
 from streambus_broker.controller.slow_disks import CHECK_INTERVAL_S as DISKS_CHECK_S
 from streambus_broker.controller.state import ClusterState
@@ -79,7 +80,6 @@ from streambus_broker.requests.tracing import select_exporters, trace_requests
 from streambus_broker.schemas.registry import Registry
 from streambus_broker.scrubbing.scrubber import Scrubber, scrub
 from streambus_broker.security.loader import load_credentials
-from streambus_broker.security.revocations import ineffective_revocations
 from streambus_broker.status.reporter import StatusReporter
 from streambus_broker.status.stalls import CHECK_INTERVAL_S as STALLS_S
 from streambus_broker.status.stalls import StallDetector

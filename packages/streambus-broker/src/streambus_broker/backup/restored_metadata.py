@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 from streambus_broker.controller.acls import DENY, Acls
 from streambus_broker.controller.grants import ROLE
-from streambus_broker.security.revocations import describe_revoked
+from streambus_broker.controller.revocations import describe_revoked
 
 if TYPE_CHECKING:
     from streambus_broker.controller.state import ClusterState

@@ -94,7 +94,7 @@ class CertificatesApi:
 
 
 async def revoke_until_now(node: Node, quorum: MetadataQuorum, key: str) -> None:
-    """Revoke the credentials issued so far; `security.revocations` describes the keys."""
+    """Revoke the credentials issued so far; `controller.revocations` describes the keys."""
     now_s = max(node.clock_ms(), node.time.latest_ms()) // 1000
     await quorum.propose(RevokeCertificates(key, now_s))
 

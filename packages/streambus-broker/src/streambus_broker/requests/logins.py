@@ -17,6 +17,7 @@ import asyncio
 import base64
 from typing import TYPE_CHECKING
 
+from streambus_broker.controller.revocations import is_token_revoked
 from streambus_broker.errors import RefusedError
 from streambus_broker.network.connection import NEVER_TICK
 from streambus_broker.network.starting import starting_error
@@ -30,7 +31,6 @@ from streambus_broker.security.login import (
     begin_login,
 )
 from streambus_broker.security.principal import USER, Principal
-from streambus_broker.security.revocations import is_token_revoked
 from streambus_protocol import ErrorCode, NamedTuple
 from streambus_protocol.sasl import (
     OAUTHBEARER,

@@ -6,10 +6,10 @@ from typing import TYPE_CHECKING
 
 from streambus_broker.controller.commands import RemoveUser, SetPassword
 from streambus_broker.controller.grants import ADMIN, ROLE
+from streambus_broker.controller.revocations import TOKEN
 from streambus_broker.errors import RefusedError
 from streambus_broker.requests.certificates import revoke_until_now
 from streambus_broker.security.principal import USER, is_valid_user_name
-from streambus_broker.security.revocations import TOKEN
 from streambus_protocol import (
     AlterUserRequest,
     AlterUserResponse,
