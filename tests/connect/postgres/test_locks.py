@@ -145,6 +145,15 @@ def test_new_outbox_does_not_wait_for_the_end_of_a_copy(shop, monkeypatch):
     assert (event.topic, ids(rows)) == ("outbox.event.mail", list(range(2, 10)))
 
 
+@pytest.mark.parametrize(("rows", "is_first"), [(1, True), (3, False)])
+def test_only_a_small_table_overtakes_a_long_copy(shop, monkeypatch, rows, is_first):
+    monkeypatch.setattr(snapshot, "LARGE_ROWS", 3)
+    shop.sql(TABLE, ROWS, OTHER, f"insert into u select -generate_series(1, {rows}); analyze u")
+    rest, other = list(range(4, 10)), list(range(-rows, 0))
+    assert ids(shop.open().take(3)) == [1, 2, 3]
+    assert ids(shop.drain()) == (other + rest if is_first else rest + other)
+
+
 def test_slot_that_awaits_a_transaction_delays_neither_the_stream_nor_an_index(shop):
     shop.sql(OTHER)
     shop.open().drain()

@@ -164,6 +164,20 @@ def test_only_a_requested_snapshot_removes_rows_of_an_unknown_history(shop, forg
     assert kept() == ""
 
 
+@pytest.mark.parametrize("first", ["stream", "catalog"])
+def test_truncated_root_is_no_error_and_starts_no_snapshot_that_removes_rows(
+    shop, monkeypatch, first
+):
+    monkeypatch.setattr(reader, "RECONCILE_S", 600 if first == "stream" else 0)
+    shop.sql(PARTITIONED)
+    shop.open().source.has_markers = True
+    shop.drain()
+    shop.sql("truncate t")
+    assert shop.drain() + shop.read() == []
+    assert [(x.reason, x.is_error) for x in shop.context.tables] == [("truncate", False)]
+    assert shop.position["tables"]["public.t"]["keeps_rows"]
+
+
 def test_migration_during_a_copy_repeats_the_copied_rows(shop):
     shop.sql(PARTITIONED)
     records = shop.open().take(2)

@@ -72,15 +72,20 @@ class UndefinedObjectError(OutageError):
     """The server lacks an object, such as the publication at the time of a change."""
 
 
-class LockTimeoutError(OutageError):
-    """Another session has held a lock for longer than ``lock_timeout``."""
+class UnavailableTableError(OutageError):
+    """Another session has dropped a table, or locked it for longer than ``lock_timeout``."""
 
 
 class _CancelledError(OutageError):
     pass
 
 
-_ERRORS = {b"42704": UndefinedObjectError, b"55P03": LockTimeoutError, b"57014": _CancelledError}
+_ERRORS = {
+    b"42P01": UnavailableTableError,
+    b"42704": UndefinedObjectError,
+    b"55P03": UnavailableTableError,
+    b"57014": _CancelledError,
+}
 
 
 def identifier(*parts: str) -> str:

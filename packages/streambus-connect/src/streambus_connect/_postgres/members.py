@@ -30,6 +30,7 @@ if TYPE_CHECKING:
     from streambus_connect._postgres.tables import Table
 
 _HORIZON = "SELECT pg_snapshot_xmin(pg_current_snapshot())::xid"
+_OTHERS = "SELECT oid FROM pg_class WHERE oid = ANY ({}::oid[]) AND xmin <> {}::xid"
 _WARNINGS_MAX = 10
 _RETRY_S_MAX = 30
 _EMPTY = "empty the table in its sinks, and"
@@ -71,6 +72,7 @@ class Members:
         can_replace: Whether snapshots have markers, by which sinks remove outdated rows.
         paused: The state of each paused table, as of the last ``reconcile``.
         failures: The tables whose last attempt at a copy has failed.
+        truncations: By a table's OID, the last transaction that the stream has seen truncate it.
     """
 
     def __init__(
@@ -91,6 +93,7 @@ class Members:
         self.backfills: set[str] = set()  # the pending tables that only lack new columns' defaults
         self.paused: dict[str, TableState] = {}
         self.failures: dict[str, _Failure] = {}
+        self.truncations: dict[int, int] = {}
 
     def reconcile(self, *, snapshot: bool) -> list[str]:
         """Read the catalog, and return the added tables. ``snapshot`` schedules their copy.
@@ -174,8 +177,10 @@ class Members:
         is_included = self.can_replace or event != "truncate"
         self.backfills.discard(name)
         is_due = name in position.pending and name not in begun and is_included
-        if name in position.tables and not (is_due and not position.tables[name].keeps_rows):
-            position.tables[name].miss(event)
+        if member := position.tables.get(name):
+            keeps_rows = member.keeps_rows or (member.is_recopied and event == "emptied")
+            if keeps_rows or not is_due:
+                member.miss(event)
 
     def _examine(self, known: dict[str, Member]) -> list[Table]:
         """Pause tables or warn about their problems. Return the new tables that are ready."""
@@ -249,11 +254,16 @@ class Members:
             oid in member.empty and is_unused(connection, oid, table, is_vacuumed=True)
         )
 
+    def _was_truncated_whole(self, table: Table) -> bool:
+        leaves = [each.oid for each in table.partitions if not each.is_partitioned]
+        xid = self.truncations.get(table.oid)
+        return xid is not None and not self._connection.select(dict, _OTHERS, leaves, str(xid))
+
     def _on_drift(self, table: Table, member: Member, drift: Drift) -> None:
         settings, position, name = self._settings, self._position, table.name
         if drift.has_lost_partition:
             member.miss("detach")
-        if drift.has_emptied_partition:
+        if drift.has_emptied_partition and not self._was_truncated_whole(table):
             member.miss("partition")
         if drift.has_new_keys:
             member.miss("key")
@@ -300,6 +310,7 @@ class Members:
         if name not in position.pending:
             self._context.warn(f"{name} is copied again, because its definition has changed")
             position.pending.append(name)
+            member.is_recopied = True
         for cursor in (position.cursor, position.suspended):
             if cursor and cursor.table == name:
                 cursor.order = ""  # which no key has, so the copy starts over

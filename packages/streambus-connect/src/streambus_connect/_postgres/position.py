@@ -87,6 +87,7 @@ class Member(Struct, omit_defaults=True):
         keeps_rows: Whether sinks may keep rows that were truncated or detached. Only a requested
             snapshot removes those.
         is_presumed: Whether ``keeps_rows`` is set only because its earlier history is unknown.
+        is_recopied: Whether its latest snapshot was scheduled without a request.
         lacks_defaults: Whether it is stale only because of new columns with constant defaults.
         horizon: While it is paused, the position's ``horizon`` at the time of its shape.
         empty: The OIDs of its partitions whose statistics showed no row at the time of its shape.
@@ -102,6 +103,7 @@ class Member(Struct, omit_defaults=True):
     basic_missed: _BasicMissed | None = field(default=None, name="missed")
     keeps_rows: bool = False
     is_presumed: bool = False
+    is_recopied: bool = False
     lacks_defaults: bool = False
     horizon: int | None = None
     empty: tuple[int, ...] = ()

@@ -14,7 +14,12 @@ from msgspec import Struct
 
 from streambus_connect._plugin import Context, Finding, TableState
 from streambus_connect._postgres.catalog import read_definition, read_layouts
-from streambus_connect._postgres.connection import Connection, LockTimeoutError, identifier, quote
+from streambus_connect._postgres.connection import (
+    Connection,
+    UnavailableTableError,
+    identifier,
+    quote,
+)
 from streambus_connect._postgres.exclusions import Exclusions
 from streambus_connect._postgres.position import Lineage, Position, gap_error
 from streambus_connect._postgres.records import outbox_columns
@@ -350,7 +355,7 @@ class Publication:
                 try:
                     limit = f"SET LOCAL lock_timeout = {wait_ms}"
                     self._connection.execute(f"{limit}; ALTER {self._sql} {change}")
-                except LockTimeoutError:  # the stream is waiting, so the next look tries again
+                except UnavailableTableError:  # the stream is waiting, so the next look tries again
                     wait_ms = 10
             self.load()
         loaded = (self.tables.get(each.name) for each in added)

@@ -48,7 +48,7 @@ from streambus_connect._postgres.records import (
 )
 from streambus_connect._postgres.shapes import Field, has_had
 from streambus_connect._postgres.slot import Slot, await_writers
-from streambus_connect._postgres.snapshot import Round
+from streambus_connect._postgres.snapshot import Round, overtaking
 from streambus_connect._rows.offsets import OFFSETS_COLUMNS
 from streambus_connect._rows.tables import SnapshotEvents, TableId
 
@@ -207,7 +207,8 @@ class Reader:
         tables = [self._publication.tables[each] for each in due]
         tables = [each for each in tables if self._settings.is_outbox(each.name)] or tables
         begun = self._position.cursor and self._position.cursor.table
-        return sorted(tables, key=lambda each: each.name != begun)
+        small = overtaking(self._connection, self._position, tables)
+        return sorted(tables, key=lambda each: (each.name not in small, each.name != begun))
 
     def _advance(self) -> None:
         next(self._changes)
@@ -286,8 +287,9 @@ class Reader:
             if worked_s >= COPY_TURN_S:
                 yield from self._stream_to(self._connection.end_lsn(), _STREAM_TURN_S)
                 snapshot.on_streamed(self._previous_lsn)
-                has_outbox = any(self._settings.is_outbox(x.name) for x in self._pending()[:1])
-                if self._needs_restart or (has_outbox and self._passed):
+                cursor, first = self._position.cursor, self._pending()[:1]
+                is_overtaken = cursor and any(each.name != cursor.table for each in first)
+                if self._needs_restart or is_overtaken:
                     snapshot.deadline = -math.inf
                 worked_s = 0
             resumed = time.monotonic()
@@ -426,6 +428,7 @@ class Reader:
                 elif type(message) is Relation:
                     self._on_relation(described := message)
                 elif type(message) is Truncate:
+                    self.members.truncations |= dict.fromkeys(message.oids, xid)
                     if count >= position.changes:  # otherwise it was delivered before a restart
                         yield from self._on_truncate(message)
                     described = None

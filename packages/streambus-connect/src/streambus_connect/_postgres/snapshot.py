@@ -51,6 +51,9 @@ ROUND_S = 300.0
 """How long a snapshot may hold back vacuum, except for a keyless table."""
 POSTPONED_S_MAX = 300.0
 """How long other sessions may keep a copy from any progress before it counts as failed."""
+LARGE_ROWS = 50_000
+"""The copy of a larger table lets those of smaller ones pass."""
+_ROWS = "SELECT oid, greatest(reltuples, 0)::int8 AS rows FROM pg_class WHERE oid = ANY ({}::oid[])"
 _WAITING = "SELECT pg_current_wal_flush_lsn() - '0/0', cardinality(pg_blocking_pids({}))"
 _STORAGE = """
     SELECT {1}::regclass = {0}::oid
@@ -83,6 +86,17 @@ def _copy_statement(
     if key:
         query += f" ORDER BY {order}"
     return f"SET search_path = {', '.join(['pg_catalog', *schemas])}; COPY ({query}) TO STDOUT"
+
+
+def overtaking(connection: Connection, position: Position, tables: list[Table]) -> set[str]:
+    """The small tables for which a long copy is suspended, because their sinks may be waiting."""
+    cursor = position.cursor
+    if position.suspended or not (cursor and cursor.key and cursor.rows >= LARGE_ROWS):
+        return set()
+    parts = {x.name: x.partitions or [x] for x in tables if x.name != cursor.table}
+    oids = [part.oid for each in parts.values() for part in each]
+    rows = {int(x["oid"]): x["rows"] for x in connection.select(dict, _ROWS, oids)} if oids else {}
+    return {x for x in parts if sum(rows.get(each.oid, 0) for each in parts[x]) < LARGE_ROWS}
 
 
 class Round:
