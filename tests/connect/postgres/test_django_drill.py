@@ -116,7 +116,7 @@ def test_migrations_block_reveal_and_lose_nothing(
     sink["follow_migrations"] = True
     process = pipeline.process(write_file())
     database.execute("update shop_product set name = 'upgraded' where id = 1")
-    upgraded = "select from shop_product where name = 'upgraded'"
+    upgraded = "select 1 from shop_product where name = 'upgraded'"
     wait_until(lambda: copy.execute(upgraded), "the upgrade", 300, pause_s=1)
     output, wait_s = run_site(database.url, tmp_path, "migrate")
     traffic = json.loads(output)
@@ -126,7 +126,7 @@ def test_migrations_block_reveal_and_lose_nothing(
     assert traffic["requests"] > 100
 
     database.execute("update auth_user set nickname = 'nick', verified = now() where id < 10")
-    verified = "select from auth_user r where to_jsonb(r) ->> 'verified' is not null"
+    verified = "select 1 from auth_user r where to_jsonb(r) ->> 'verified' is not null"
     wait_until(lambda: copy.execute(verified) and has_caught_up(), "the copies", 1200, pause_s=3)
     asked = questions()
     print(asked)
