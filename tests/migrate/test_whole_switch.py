@@ -173,11 +173,16 @@ def test_records_left_in_kafka_are_named_and_brought_over_once(
 
 
 def test_stranded_record_does_not_replace_a_newer_value(source, target, move, old, new):
-    move.run(*CUTOVER)
+    with move.running("copy") as said:
+        write(source, "a", b"3")
+        wait_until(lambda: new.offsets("a")[0].latest == 4)
+        move.run(*CUTOVER)
+        for key in (b"k", b"other"):
+            write(source, "a", b"v2", key=key, timestamp_ms=2)
+        wait_until(lambda: "Kafka is ahead: offsets 4 to" in said())
+        assert "is stopped" not in said()
     new.alter_topic("a", config={"cleanup_policy": "compact"})
     write(target, "a", b"v3", key=b"k", timestamp_ms=3)
-    for key in (b"k", b"other"):
-        write(source, "a", b"v2", key=key, timestamp_ms=2)
     assert "1 left out" in move.run("copy", "--stranded")
     values = {each.key: each.value for each in read_all(target.address, "a") if each.key}
     assert values == {b"k": b"v3", b"other": b"v2"}

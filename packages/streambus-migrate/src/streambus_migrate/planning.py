@@ -8,6 +8,7 @@ import math
 from collections import Counter
 from typing import TYPE_CHECKING
 
+from streambus_migrate import checkpoints
 from streambus_migrate.config.conversion import convert
 from streambus_migrate.config.properties import Entry, Section
 from streambus_migrate.config.topic_keys import TOPIC
@@ -29,6 +30,7 @@ if TYPE_CHECKING:
     from streambus_protocol.kafka.messages.metadata import MetadataResponseTopic
 
 _REASON_INTERNAL = "is internal to Kafka; groups and transactions are migrated separately"
+_REASON_RESERVED = "the target keeps this migration's checkpoints under this name"
 _REASON_NOT_SELECTED = "was not selected"
 _FILE_SETTINGS = (
     "file.delete.delay.ms", "index.interval.bytes", "preallocate", "segment.bytes",
@@ -81,6 +83,8 @@ async def make_plan(
         moves, reason = True, "; ".join(unsupported)
         if name in internal:
             moves, reason = False, _REASON_INTERNAL
+        elif name == checkpoints.TOPIC:
+            moves, reason = False, _REASON_RESERVED
         elif name not in chosen:
             moves, reason = False, _REASON_NOT_SELECTED
         size_bytes = sum(sizes.get((name, number), 0) for number in range(count))

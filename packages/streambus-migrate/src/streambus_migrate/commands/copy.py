@@ -332,7 +332,7 @@ def copy(
             )
             async with Reporter(copier, print_message):
                 await copier.run(until_caught_up=until_caught_up)
-            left = await describe_stranded(clusters, copier.switched)
+            left = await describe_stranded(clusters, copier.switched.values())
         for line in left:
             print_message(line)
         return EXIT_PARTIAL if copier.stopped else EXIT_CHECK_FAILED if left else 0

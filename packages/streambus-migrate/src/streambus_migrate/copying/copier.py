@@ -11,6 +11,7 @@ import contextlib
 from typing import TYPE_CHECKING
 
 from streambus_client.errors import BrokerError, ClientError, ImportConflictError
+from streambus_migrate.checking.stranded import describe_stranded
 from streambus_migrate.checking.verifier import verify_tail
 from streambus_migrate.copying.partition import Chunk, PartitionCopy
 from streambus_migrate.copying.throttle import Throttle
@@ -23,7 +24,7 @@ from streambus_migrate.errors import (
 from streambus_migrate.source.fetcher import STALE_METADATA_ERRORS, fetch, fetch_committed
 from streambus_migrate.source.inventory import EARLIEST, LATEST, list_offsets
 from streambus_migrate.target import MigrationState, fetch_migration_state
-from streambus_protocol import ProtocolError
+from streambus_protocol import ErrorCode, ProtocolError
 from streambus_protocol.kafka import KafkaErrorCode
 from streambus_protocol.kafka.messages.fetch import FetchPartition, FetchRequest, FetchTopic
 
@@ -82,7 +83,7 @@ class Copier:
     ) -> None:
         self.partitions: dict[tuple[str, int], PartitionCopy] = {}
         self.stopped: dict[str, str] = {}
-        self.switched: list[PlannedTopic] = []
+        self.switched: dict[str, PlannedTopic] = {}
         self.copied_bytes = self.copied_records = 0
         self._unreachable_brokers: set[int] = set()
         self._source = clusters.source
@@ -104,8 +105,11 @@ class Copier:
 
     @property
     def active(self) -> list[PartitionCopy]:
-        """The partitions whose topics are not stopped."""
-        return [copy for copy in self.partitions.values() if copy.where.topic not in self.stopped]
+        """The partitions whose topics are neither stopped nor cut over."""
+        return [copy for copy in self.partitions.values() if self._is_active(copy.where.topic)]
+
+    def _is_active(self, topic: str) -> bool:
+        return topic not in self.stopped and topic not in self.switched
 
     @property
     def is_source_reachable(self) -> bool:
@@ -243,9 +247,13 @@ class Copier:
     async def _is_copy(self, name: str) -> bool:
         """Whether a target topic accepts imports; stop copying it if it unexpectedly does not."""
         state = await fetch_migration_state(self._clusters.admin, self._plan, self._topics[name])
-        if state is MigrationState.SWITCHED and (name, 0) not in self.partitions:
-            self.switched.append(self._topics[name])
-            self._warn(f"{name} is left out: {state.blocker}")
+        if state is MigrationState.SWITCHED:
+            if name not in self.switched:
+                self.switched[name] = self._topics[name]
+                self._warn(f"{name} is left out: {state.blocker}")
+                if (name, 0) in self.partitions:  # its records were still arriving
+                    for line in await describe_stranded(self._clusters, [self._topics[name]]):
+                        self._warn(line)
         elif state is not MigrationState.COPYING:
             self.stop(name, state.blocker)
         return state is MigrationState.COPYING
@@ -426,7 +434,7 @@ class Copier:
     async def _write(self, copy: PartitionCopy) -> None:
         """Write one partition's queued chunks in order, then end."""
         conflicts = 0
-        while copy.chunks and copy.where.topic not in self.stopped:
+        while copy.chunks and self._is_active(copy.where.topic):
             chunk = copy.chunks[0]
             epoch = chunk.epoch
             if epoch < 0:  # no record supplied a leader epoch, but the import requires one
@@ -451,7 +459,7 @@ class Copier:
             except ClientError as error:
                 if error.retriable:
                     await self._back_off(error)
-                else:
+                elif not _has_import_ended(error) or await self._is_copy(copy.where.topic):
                     self.stop(copy.where.topic, str(error))
             else:
                 self._on_written(copy, chunk, reached)
@@ -473,3 +481,7 @@ class Copier:
         self.copied_bytes += len(chunk.batches)
         self.copied_records += chunk.record_count
         self._record_progress()
+
+
+def _has_import_ended(error: ClientError) -> bool:
+    return isinstance(error, BrokerError) and error.code == ErrorCode.TOPIC_NOT_IMPORTING
