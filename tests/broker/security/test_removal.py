@@ -9,6 +9,7 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from streambus_broker import EmbeddedBroker
+from streambus_broker.controller import acls
 from streambus_broker.controller.revocations import ineffective_revocations
 from streambus_broker.controller.state import ClusterState
 from streambus_broker.security import authority
@@ -16,7 +17,7 @@ from streambus_broker.security.credentials import issued_at_s
 from streambus_broker.security.principal import parse_owner
 from streambus_client import Admin, Security
 from streambus_client.errors import BrokerError, ClientError, NotAllowedError
-from streambus_protocol import ErrorResponse, MetadataRequest
+from streambus_protocol import AclBinding, ErrorResponse, MetadataRequest
 from streambus_protocol.kafka.messages.sasl_authenticate import SaslAuthenticateRequest
 from streambus_protocol.kafka.messages.sasl_handshake import SaslHandshakeRequest
 from streambus_protocol.sasl import OAUTHBEARER, write_bearer
@@ -120,6 +121,13 @@ def test_revoke_says_when_it_may_have_matched_nothing(site):
         site.admin.revoke_certificates("app", "broker")
 
 
+def test_revoke_knows_a_user_who_has_only_an_acl(site):
+    acl = (acls.TOPIC, "t", acls.LITERAL, "User:9@example.com", "*", acls.READ, acls.ALLOW)
+    site.admin.alter_acls(add=[AclBinding(*acl)])
+    assert "nothing was revoked" in site.run("security", "revoke", "9@example.com", code=2)
+    assert "warning" not in site.run("security", "revoke", "--user", "9@example.com")
+
+
 def test_removal_ends_certificates_and_tokens_but_not_those_of_a_successor(site):
     site.admin.alter_grants("etl", add=["read t"])
     old = [site.issue("etl"), site.token("etl", iat=int(time.time())), site.token("etl")]
@@ -188,6 +196,7 @@ def test_check_names_a_revocation_of_an_earlier_release_until_it_is_repeated(sit
         ({"broker 3": 5, "user a": 5, "token a": 5}, 0),
         ({"broker a": 5, "user a@b.c": 4, "user ab@b.c": 6}, 1),
         ({"broker 42": 5}, 1),
+        ({"broker 42": 5, "user 42": 6}, 1),
         ({"broker 03": 5, "broker 3": 6}, 0),
     ],
 )

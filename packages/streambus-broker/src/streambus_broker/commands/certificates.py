@@ -16,7 +16,7 @@ from streambus_broker.config.processes import split_node_id
 from streambus_broker.errors import BrokerError
 from streambus_broker.security.principal import BROKER, parse_owner
 from streambus_client import Admin, Security
-from streambus_client.errors import ClientError
+from streambus_client.errors import ClientError, NotAllowedError, UnsupportedByBrokerError
 from streambus_client.inputs import options
 from streambus_client.inputs.paths import expand_path
 
@@ -278,15 +278,21 @@ def revoke(
 
     Certificates issued later with `streambus security issue` are valid.
     """
+    from streambus_broker.controller.acls import USER_PREFIX
+    from streambus_broker.controller.grants import ADMIN
+
     kind, name, hosts = parse_owner(owner, is_user=is_user)
     try:
         with Admin(
             brokers, security=Security.from_profile(), request_timeout_ms=timeout_s * 1000
         ) as admin:
             users = {each.name: each for each in admin.list_users()}
+            known = {ADMIN, *users}
+            with suppress(NotAllowedError, UnsupportedByBrokerError):
+                known.update(x.principal.removeprefix(USER_PREFIX) for x in admin.alter_acls())
             if kind != BROKER:
-                is_known = name in users or name == "admin"
-            elif hosts and owner in users:
+                is_known = name in known
+            elif hosts and owner in known:
                 advice = f"pass --user for the user, or write {name}@ for the broker"
                 _fail(f"nothing was revoked: {owner} is also a user's name; {advice}", EXIT_USAGE)
             else:
@@ -297,7 +303,7 @@ def revoke(
         _fail(str(exc))
     typer.echo(f"revoked all certificates issued to {owner} so far")
     if not is_known:  # no error, because the cluster has no list of the issued certificates
-        having = "a certificate of its own" if kind == BROKER else "a grant or a password"
+        having = "a certificate of its own" if kind == BROKER else "a password, grant or ACL"
         problem = (
             f"the cluster has no {kind} {name} with {having}, so this may have matched nothing"
         )

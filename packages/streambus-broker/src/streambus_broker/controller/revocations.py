@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from streambus_broker.controller.acls import USER_PREFIX
 from streambus_broker.security.principal import BROKER, USER, is_node_id
 
 if TYPE_CHECKING:
@@ -44,15 +45,16 @@ def ineffective_revocations(state: ClusterState) -> Iterator[str]:
     """
     for key, time_s in state.revoked.items():
         kind, _, name = key.partition(" ")
-        if kind != BROKER:
+        is_id = is_node_id(name)
+        if kind != BROKER or (is_id and int(name) in {*state.brokers, *state.removed}):
             continue
-        users = sorted(each for each in state.grants if each.startswith(f"{name}@"))
-        if is_node_id(name) and (not users or int(name) in {*state.brokers, *state.removed}):
+        known = {*state.grants, *(each.principal.removeprefix(USER_PREFIX) for each in state.acls)}
+        users = sorted(each for each in known if each.startswith(f"{name}@"))
+        if is_id and not users:
             continue
-        meant = {f"{USER} {name}", f"{BROKER} {name.lstrip('0')}"} - {key}
-        if not any(
-            x.partition("@")[0] in meant and at >= time_s for x, at in state.revoked.items()
-        ):
+        later = {each for each, at in state.revoked.items() if at >= time_s} - {key}
+        others = () if users else (f"{USER} {name}", f"{BROKER} {name.lstrip('0')}")
+        if not any(each.startswith(f"{USER} {name}@") or each in others for each in later):
             yield (
                 f"an earlier revocation of {name}@... had no effect; run `streambus security revoke"
                 f" --user NAME` for {' or '.join(users) or 'the whole name'}"
