@@ -9,13 +9,14 @@ import pytest
 from streambus_broker import EmbeddedBroker
 from streambus_connect._rows.tables import TableId
 from streambus_connect._runtime import markers
-from streambus_connect._runtime.cluster import Cluster, ensure_topic
+from streambus_connect._runtime.cluster import Cluster, ensure_topic, retained_offsets
 from streambus_connect._runtime.markers import MARKER_TOPIC, Marker, MarkerReader, marker_topic
 from streambus_connect._runtime.publisher import publish
 from streambus_connect._runtime.status import STATUS_TOPIC
 from tests.broker.secured import Certificates
 from tests.connect.commands import paste, rows
 from tests.connect.pipeline import Pipeline
+from tests.support.waiting import wait_until
 
 TOPIC = "shop.public.t"
 SHARED = [f"{x} {topic}" for x in ("read", "write") for topic in (MARKER_TOPIC, STATUS_TOPIC)]
@@ -155,25 +156,73 @@ def test_new_sink_of_a_source_on_the_shared_topic_says_how_to_get_markers(
     copies.settle("t")
     copies.sql("truncate t; insert into t values (3)")
     copies.settle("t")
-    assert copies.followed == []
+    pipeline.root.delete_topic(MARKER_TOPIC)  # the guide's last step
+    copies.sql("truncate t; insert into t values (4)")
+    copies.settle("t")
+    assert (copies.followed, copies.running["shop"].status.error) == ([], None)
+    assert MARKER_TOPIC not in {each.name for each in pipeline.root.list_topics()}
 
 
-def read(pipeline, *grants):
+def test_reader_of_the_shared_status_learns_that_a_task_has_moved(pipeline):
+    def last():
+        found = pipeline.root_cluster.last_records(pipeline.root, STATUS_TOPIC)
+        return msgspec.json.decode(found[0].value)
+
+    task = pipeline.task(pipeline.sink(type="delta", path="lake", topics=[TOPIC]))
+    private = f"{STATUS_TOPIC}.{task.connector.name}"
+    pipeline.root.alter_grants("team", add=[*SHARED, f"write {private}"])
+    pipeline.root.create_topic(STATUS_TOPIC, partitions=1)
+    task.status.state, ended, published = "running", threading.Event(), threading.Event()
+    thread = threading.Thread(target=publish, args=(task, ended, published))
+    thread.start()
+    try:
+        wait_until(published.is_set)
+        assert last()["state"] == "running"
+        pipeline.root.create_topic(private, partitions=1)
+        task.status.error = "a rejected value"
+    finally:
+        ended.set()
+        thread.join()
+    assert (last()["state"], last()["error"]) == ("starting", None)
+    assert private in last()["warnings"][0]
+
+
+def read(pipeline, *grants, version="0.9.0"):
+    change = {"after": {"id": 1}, "source": {"version": version, "connector": "postgresql"}}
+    ensure_topic(pipeline.root, TOPIC, partitions=1)
+    pipeline.producer.send(TOPIC, msgspec.json.encode(change))
     pipeline.root.alter_grants("team", add=grants)
     task = pipeline.task(pipeline.sink(type="delta", path="lake", mode="cdc", topics=["*"]))
     reader = MarkerReader(task)
     reader.refresh([TOPIC])
+    ends = {x: each[-1:] for x, each in retained_offsets(pipeline.admin, TOPIC).items()}
+    reader.check_grants(reader.marked_topics(pipeline.cluster.read(ends)))
     return [(x.connector, x.time_ms) for x in reader.by_topic.get(TOPIC, [])], task.context.warnings
 
 
 def test_sink_that_may_read_everything_believes_only_the_topics_own_markers(pipeline):
-    pipeline.mark(marker_topic(TOPIC), TOPIC, "shop", time_ms=1)
+    pipeline.mark(marker_topic(TOPIC), TOPIC, "shop", time_ms=1, has_moved=True)
     for place in (MARKER_TOPIC, marker_topic("other.public.t")):
         for connector in ("shop", "other"):
-            pipeline.mark(place, TOPIC, connector, time_ms=2)
+            pipeline.mark(place, TOPIC, connector, time_ms=2, is_repeat=True)
     found, [warning] = read(pipeline, "read *")
-    assert found == [("shop", 1)]
+    assert found == [("shop", 1), ("other", 0)]
     assert f"ignoring a snapshot of {TOPIC}" in warning
+
+
+def test_topic_of_two_sources_stays_shared_while_only_one_has_moved(pipeline):
+    pipeline.mark(MARKER_TOPIC, TOPIC, "west", time_ms=2)
+    for place in (MARKER_TOPIC, marker_topic(TOPIC)):
+        pipeline.mark(place, TOPIC, "east", time_ms=1, has_moved=True)
+    assert read(pipeline, f"read {MARKER_TOPIC}*") == ([("east", 1), ("west", 0)], [])
+
+
+@pytest.mark.parametrize("place", [MARKER_TOPIC, marker_topic(TOPIC)])
+def test_sink_misses_the_markers_of_our_source_but_none_of_debezium(pipeline, place):
+    pipeline.root.create_topic(place, partitions=1)
+    assert read(pipeline, f"read {place}", version="3.0.8.Final") == ([], [])
+    _, [warning] = read(pipeline, f"read {place}")
+    assert marker_topic(TOPIC) in warning
 
 
 def test_sink_warns_once_its_source_has_moved_to_a_topic_that_it_may_not_read(pipeline):

@@ -198,7 +198,7 @@ class _Check:
         if not self._leaving.is_ready or MARKER_TOPIC not in visible:
             return
         if isinstance(options, SinkOptions):
-            reader = MarkerReader(task, warns=False)
+            reader = MarkerReader(task)
             reader.refresh()
             markers = [
                 x for topic, xs in reader.by_topic.items() if options.reads(topic) for x in xs

@@ -92,7 +92,8 @@ def set_sequences(session: Session, name: str, output: Output, *, dry_run: bool)
             problems.append(f"{name} has records to write; repeat the command when its lag is 0")
         reader, options = MarkerReader(task), task.connector.options
         assert isinstance(options, SinkOptions)
-        reader.refresh({each.topic for each in ends})
+        reader.refresh(topics := {each.topic for each in ends})
+        reader.check_grants(topics)
         markers = {x: y[0] for x, y in reader.by_topic.items() if len(y) == 1 and options.reads(x)}
         sources = _source_sequences(session, {x.connector for x in markers.values()}, problems)
         by_topic = {x: sources.get((y.connector, *y.table[1:]), {}) for x, y in markers.items()}

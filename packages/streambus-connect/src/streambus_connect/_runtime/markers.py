@@ -6,12 +6,14 @@ commits together with the records that it describes.
 
 Rules (see `sharing`):
     1. A private topic has the markers of one namespace. Its markers for other topics are ignored.
-    2. The shared topic counts only for topics that have no private marker.
+    2. The shared topic counts only for topics that have no private marker. Otherwise it can only
+       name further sources of a topic, whose rows a snapshot must not remove.
     3. A source that may write both writes both, so that its sinks can move one by one.
 """
 
 from __future__ import annotations
 
+import re
 import time
 from contextlib import suppress
 from fnmatch import fnmatchcase
@@ -37,6 +39,7 @@ from streambus_connect._runtime.sharing import can_write, denial, visible_topics
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Iterator
 
+    from streambus_client import RecordColumns
     from streambus_connect._runtime.task import Task
 
 MARKER_TOPIC = f"{INTERNAL_PREFIX}snapshots"
@@ -45,6 +48,8 @@ _DISCOVERY_S, _DENIED_RETRY_S = 10, 60
 _NAME_LENGTH_MAX = 249
 _EXTRA_TOPICS_MAX = 100
 """How many private topics a transaction writes for markers that could also wait for the next."""
+_OWN_SOURCE = re.compile(rb',"source":\{"version":"[0-9][0-9a-z.+]*","connector":"postgresql"')
+"""How a change names our source. Debezium's versions end in a qualifier such as ``Final``."""
 
 
 def marker_topic(topic: str) -> str:
@@ -160,8 +165,8 @@ class MarkerReader:
         by_topic: The markers of each topic. It has several if tables share it.
     """
 
-    def __init__(self, task: Task, *, warns: bool = True) -> None:
-        self._task, self._warns, options = task, warns, task.connector.options
+    def __init__(self, task: Task) -> None:
+        self._task, options = task, task.connector.options
         self._inputs = options.topics if isinstance(options, SinkOptions) else ()
         self._offsets = {MARKER_TOPIC: 0}  # of the marker topics that are read
         self._markers: dict[tuple[str, bytes | None], Marker | None] = {}
@@ -184,8 +189,6 @@ class MarkerReader:
         changed = [each for each in list(self._offsets) if self._advance(each)]
         if changed:
             self._select()
-        for topic in self._received.union(self.by_topic) if changed else new:
-            self._check_grant(topic)
         return bool(changed)
 
     def _discover(self) -> None:
@@ -213,46 +216,54 @@ class MarkerReader:
         except NotAllowedError:
             del self._offsets[topic]
             self._retry_at[topic], self._discover_at = time.monotonic() + _DENIED_RETRY_S, 0
-            self._checked.discard(topic)
+            self._checked.clear()
         return True
 
     def _select(self) -> None:
         """Rule 2. A private tombstone also hides the shared marker."""
-        shared: dict[str, list[Marker]] = {}
         private: dict[str, list[Marker]] = {}
-        for (topic, key), marker in self._markers.items():
-            if marker is None:
-                continue
-            if topic != MARKER_TOPIC:
+        for (topic, _), marker in self._markers.items():
+            if marker and topic != MARKER_TOPIC:
                 private.setdefault(marker.topic, []).append(marker)
-            elif (place := (marker_topic(marker.topic), key)) not in self._markers:
-                shared.setdefault(marker.topic, []).append(marker)
-            elif (
-                (own := self._markers[place])
-                and not marker.has_moved
-                and marker.time_ms > own.time_ms
-            ):
+        self.by_topic = {topic: list(each) for topic, each in private.items()}
+        for (topic, key), marker in self._markers.items():
+            if not marker or topic != MARKER_TOPIC:
+                continue
+            place, own = marker_topic(marker.topic), private.get(marker.topic)
+            if (place, key) not in self._markers:
+                bare = Marker(connector=marker.connector, topic=marker.topic, table=marker.table)
+                self.by_topic.setdefault(marker.topic, []).append(bare if own else marker)
+            is_unmoved = marker.is_repeat and not marker.has_moved
+            if own and is_unmoved and all(marker.time_ms > each.time_ms for each in own):
                 self._task.context.warn(
-                    f"ignoring a snapshot of {marker.topic} that is not marked in {place[0]};"
-                    f" upgrade the source {own.connector}, and check its grants"
+                    f"ignoring a snapshot of {marker.topic} that is not marked in {place};"
+                    " upgrade its source, follow `check`, and repeat the snapshot"
                 )
-        self.by_topic = shared | private
 
-    def _check_grant(self, topic: str) -> None:
-        """Warn if a topic's next markers may be in a topic that the user cannot read."""
-        private, markers = marker_topic(topic), self.by_topic.get(topic, [])
-        if not self._warns or private in self._offsets or private in self._checked:
-            return
-        if MARKER_TOPIC in self._offsets and any(not each.has_moved for each in markers):
-            return
-        if topic in self._received or any(fnmatchcase(topic, each) for each in self._inputs):
+    def marked_topics(self, batches: Iterable[RecordColumns]) -> set[str]:
+        """The topics that have markers, or whose changes name our source, which writes them."""
+        return {
+            each.topic
+            for each in batches
+            if each.topic in self.by_topic
+            or _OWN_SOURCE.search(next(filter(None, each.values), b""))
+        }
+
+    def check_grants(self, topics: Iterable[str]) -> None:
+        """Warn if the next markers of these topics may be where the user cannot read them."""
+        for topic in topics:
+            private, markers = marker_topic(topic), self.by_topic.get(topic, [])
+            has_moved = any(each.has_moved for each in markers)
+            is_read = (private if has_moved else MARKER_TOPIC) in self._offsets
+            if (markers and is_read) or private in self._checked:
+                continue
             if error := denial(self._task.admin, private, "read"):
                 self._task.context.warn(f"snapshots may remove no rows: {error}")
             elif MARKER_TOPIC not in self._offsets and not markers:
                 self._task.context.warn(
-                    f"snapshots remove no rows, because {private} does not exist; let the source"
-                    f" read and write it, and run `streambus topic create {private} -p 1"
-                    " -c cleanup_policy=compact`"
+                    f"snapshots remove no rows, because {private} lacks their markers; let the"
+                    f" source read and write it, and run `streambus topic create {private} -p 1"
+                    " -c cleanup_policy=compact --if-not-exists`"
                 )
             self._checked.add(private)
 
@@ -273,21 +284,22 @@ class MarkerWriter:
         self._markers: dict[str, Marker] = {}
         self._defined: dict[str, tuple[TableDefinition | None, bool]] = {}
         admin, visible = task.admin, visible_topics(task.admin)
-        self._is_shared = can_write(admin, MARKER_TOPIC, visible)
-        if (self._is_shared or MARKER_TOPIC in visible) and not denial(admin, MARKER_TOPIC, "read"):
-            ensure_topic(admin, MARKER_TOPIC, partitions=1, config=MARKER_CONFIG)
-            self._markers = stored_markers(task, MARKER_TOPIC)
-        else:
-            self._is_shared = False
         self._private = {
             each
             for each in visible
             if each.startswith(f"{MARKER_TOPIC}.") and not denial(admin, each, "read", "write")
         }
+        moved = stored_markers(task, *self._private)
+        has_left = bool(moved) and MARKER_TOPIC not in visible
+        self._is_shared = not has_left and can_write(admin, MARKER_TOPIC, visible)
+        if (self._is_shared or MARKER_TOPIC in visible) and not denial(admin, MARKER_TOPIC, "read"):
+            ensure_topic(admin, MARKER_TOPIC, partitions=1, config=MARKER_CONFIG)
+            self._markers = stored_markers(task, MARKER_TOPIC)
+        else:
+            self._is_shared = False
         source.has_markers = True
         if not self._is_shared:
             self._create_private(source.topics())
-        moved = stored_markers(task, *self._private)
         self._unsent = {x for x in self._markers.keys() - moved.keys() if self._private_topic(x)}
         self._markers |= moved
         self._discover_at = time.monotonic() + _DISCOVERY_S
@@ -333,7 +345,8 @@ class MarkerWriter:
         if not self._unsent:
             return []
         if self._is_shared and self._private:  # leaving the shared topic needs no restart
-            self._is_shared = not denial(self._task.admin, MARKER_TOPIC, "write")
+            exists = MARKER_TOPIC in visible_topics(self._task.admin)
+            self._is_shared = exists and not denial(self._task.admin, MARKER_TOPIC, "write")
         if not self._is_shared:
             self._create_private(self._unsent)
         places = {name: self._private_topic(name) for name in sorted(self._unsent)}

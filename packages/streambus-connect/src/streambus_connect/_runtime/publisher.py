@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import logging
 import time
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 import msgspec
 
-from streambus_client import ClientError
+from streambus_client import ClientError, Producer
+from streambus_client.errors import NotAllowedError, TopicNotFoundError
 from streambus_connect._runtime.cluster import ensure_topic
 from streambus_connect._runtime.progress import measure
 from streambus_connect._runtime.sharing import can_write, visible_topics
@@ -16,6 +18,7 @@ from streambus_connect._runtime.status import (
     STATUS_CONFIG,
     STATUS_INTERVAL_S,
     STATUS_TOPIC,
+    Status,
     describe_snapshot,
     status_topic,
 )
@@ -55,13 +58,29 @@ def log_snapshots(task: Task, ended: Event) -> None:
             _log.info("%s", describe_snapshot(snapshot))
 
 
-def _open_status_topic(task: Task) -> str:
+def _open_status_topic(task: Task, last: str | None) -> str:
     """Choose the topic by the rule of `sharing`, and create it if it is missing."""
     private, visible = status_topic(task.connector.name), visible_topics(task.admin)
     choices = [private, STATUS_TOPIC] if private in visible else [STATUS_TOPIC]
+    if last == choices[0] and last in visible:
+        return last
     topic = next((each for each in choices if can_write(task.admin, each, visible)), private)
     if topic not in visible:
         ensure_topic(task.admin, topic, partitions=1, config=STATUS_CONFIG)
+    return topic
+
+
+def _send(task: Task, producer: Producer, status: Status, last: str | None) -> str:
+    """Write a report, and return its topic. ``last`` accepted the previous report."""
+    key, topic = f"{status.name}/{status.owner}/{status.task}", _open_status_topic(task, last)
+    producer.send(topic, msgspec.json.encode(status), key=key)
+    if last == STATUS_TOPIC != topic:  # its readers would otherwise see a healthy task forever
+        moved = Status(
+            name=status.name, kind=status.kind, owner=status.owner, task=status.task,
+            time_ms=status.time_ms, warnings=(f"its reports continue in {topic}",),
+        )  # fmt: skip
+        with suppress(NotAllowedError, TopicNotFoundError):
+            producer.send(STATUS_TOPIC, msgspec.json.encode(moved), key=key)
     return topic
 
 
@@ -69,6 +88,7 @@ def publish(task: Task, ended: Event, has_published: Event) -> None:
     """Publish each change of state at once, progress soon, and otherwise periodically."""
     published: object = None
     published_progress: object = None
+    topic: str | None = None
     published_at, is_last = 0.0, False
     with task.cluster.producer() as producer:
         while not is_last:
@@ -83,11 +103,11 @@ def publish(task: Task, ended: Event, has_published: Event) -> None:
                 continue
             published, published_progress, published_at = summary, progress, time.monotonic()
             try:
-                key = f"{status.name}/{status.owner}/{status.task}"
-                producer.send(_open_status_topic(task), msgspec.json.encode(status), key=key)
+                topic = _send(task, producer, status, topic)
             except ClientError as error:
                 if error.retriable:
                     published = None
                 else:
+                    topic = None
                     task.context.warn(f"cannot publish the status: {error}")
             has_published.set()

@@ -59,7 +59,7 @@ class TableAttempt(OrderedAttempt):
         self, task: Task, options: BatchSinkOptions, sink: TableSink, producer: Producer
     ) -> None:
         super().__init__(task, options, sink, producer)
-        self._markers = MarkerReader(task, warns=sink.is_copy)
+        self._markers = MarkerReader(task)
         self._compaction = CompactionCheck(task.admin, self._coverage, deletes=sink.is_copy)
         self._reviewed: dict[str, list[Marker]] = {}
         self._resume_at: dict[str, float] = {}  # of the paused topics
@@ -208,7 +208,10 @@ class TableAttempt(OrderedAttempt):
             for topic in self._reviewed.keys() - self._markers.by_topic.keys():
                 if topic in self._resume_at and topic not in self._replacements:
                     self._resume_at[topic] = 0  # the marker that it waits for was deleted
-        for topic, markers in self._markers.by_topic.items() if self._sink.is_copy else ():
+        if not self._sink.is_copy:
+            return
+        self._markers.check_grants(self._markers.marked_topics(self._buffer))
+        for topic, markers in self._markers.by_topic.items():
             if self._reviewed.get(topic) == markers or topic in self._replacements:
                 continue
             if TopicPartition(topic, 0) in self._read:

@@ -157,6 +157,7 @@ class Passes:
 
     def _begin(self, pairs: list[Pair]) -> None:
         self._markers.refresh({each.topic for each in self._pairs})
+        self._markers.check_grants(each.topic for each in pairs)
         for pair in pairs:
             name, last = pair.table.name, pair.result
             pair.result = Result(source=last.source, table=name, sink=last.sink)
