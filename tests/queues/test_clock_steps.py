@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 
+from streambus_broker.controller.common_time import ClusterClock, TimeRange
 from streambus_client import AsyncProducer
 from streambus_client.errors import BrokerError
 from tests.queues.raw import DAY_MS, RELEASE, RETURN, offsets, simulate, simulated
@@ -116,6 +117,49 @@ async def test_corrected_due_times_outlast_a_restart(world):
     set_clocks(world, -HOUR_MS)
     await asyncio.sleep(3)
     assert await fetch_at(world, await world.restart(), due_ms)
+
+
+@pytest.mark.parametrize("sent", ["during a jump", "before a start"])
+def test_correcting_a_fast_clock_keeps_a_due_time_that_was_right(sent):
+    async def scenario(world):
+        member = await world.create()
+        set_clocks(world, 0 if sent == "before a start" else HOUR_MS)
+        await asyncio.sleep(2)
+        due_ms = world.now_ms + HOUR_MS + 15_000
+        await send(world, delay_ms=HOUR_MS + 15_000)
+        assert not await member.fetch(wait_ms=3000)
+        if sent == "before a start":
+            set_clocks(world, HOUR_MS)
+            member = await world.restart()
+            assert not await member.fetch(wait_ms=1000)
+        set_clocks(world, 0)
+        assert not await member.fetch(wait_ms=due_ms - HOUR_MS - world.now_ms + 2000)
+        set_clocks(world, HOUR_MS)
+        assert await member.fetch(wait_ms=3000)
+
+    simulate(scenario, brokers=1)
+
+
+@simulated(brokers=1)
+async def test_a_step_back_after_a_restart_prolongs_no_stored_wait(world):
+    member, due_ms = await world.create(), world.now_ms + 20_000
+    await send(world, delay_ms=20_000)
+    assert not await member.fetch(wait_ms=3000)
+    member = await world.restart()
+    assert not await member.fetch(wait_ms=1000)
+    set_clocks(world, -HOUR_MS)
+    assert await fetch_at(world, member, due_ms)
+
+
+def test_an_outvoted_leader_moves_no_job_that_is_sent_after_a_step():
+    steady_s, start_ms = 0, 1000 * DAY_MS
+    clock = ClusterClock(lambda: start_ms + steady_s * 1000, lambda: steady_s)
+    clock.adopt(TimeRange(start_ms, start_ms, start_ms, True))
+    clock.adopt(TimeRange(start_ms - DAY_MS, start_ms - DAY_MS, start_ms, True))
+    steady_s, now_ms = 7200, start_ms - DAY_MS + 2 * HOUR_MS
+    clock.adopt(TimeRange(now_ms, now_ms, now_ms, True))
+    assert clock.steps.setback_since_ms(now_ms) == 0
+    assert clock.steps.setback_since_ms(start_ms - 1000) == DAY_MS
 
 
 @either_way

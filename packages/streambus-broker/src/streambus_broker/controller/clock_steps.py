@@ -9,12 +9,6 @@ TOLERANCE_MS = 5_000
 _PERIODS_MAX = 16
 
 
-def setback_ms(total_then_ms: int, total_now_ms: int) -> int:
-    """How far the clock has stepped back between two values of `ClockSteps.total_ms`."""
-    back_ms = total_then_ms - total_now_ms
-    return back_ms if back_ms > TOLERANCE_MS else 0
-
-
 class ClockSteps:
     """Remembers the periods between the latest steps of a clock.
 
@@ -27,8 +21,11 @@ class ClockSteps:
         self._offset_ms: int | None = None
         self._periods: deque[tuple[range, int]] = deque(maxlen=_PERIODS_MAX)  # times and total
 
-    def observe(self, steady_ms: int, offset_ms: int) -> None:
-        """Record the monotonic time, and the clock's offset from it."""
+    def observe(self, steady_ms: int, offset_ms: int | None) -> None:
+        """Record the monotonic time, and the clock's offset from it; None for the last offset."""
+        if offset_ms is None:
+            self._now_ms = steady_ms + (self._offset_ms or 0)
+            return
         former_ms, self._offset_ms, self._now_ms = self._offset_ms, offset_ms, steady_ms + offset_ms
         if former_ms is not None and abs(offset_ms - former_ms) > TOLERANCE_MS:
             self._periods.appendleft((range(self._since_ms, steady_ms + former_ms), self.total_ms))
@@ -40,5 +37,6 @@ class ClockSteps:
         if timestamp_ms > self._now_ms + TOLERANCE_MS:
             for times_ms, total_ms in self._periods:
                 if timestamp_ms in times_ms:
-                    return setback_ms(total_ms, self.total_ms)
+                    back_ms = total_ms - self.total_ms
+                    return back_ms if back_ms > TOLERANCE_MS else 0
         return 0

@@ -139,7 +139,7 @@ class ClusterClock:
         self._jumped_at_ms = self._held_until_ms = self._read_at_ms
         self._wall_offset_ms = (unmocked_ms() or wall_ms()) - self._read_at_ms
         self._jump_ms = 0  # the sum of the jumps that are not adopted yet
-        self._doubted_ms = self._lasted_ms = 0  # see `resume_from`
+        self._doubted_ms = self._lasted_ms = self._stored_ms = 0  # see `resume_from`
         self._agreed: TimeRange | None = None
         self._reports: dict[int, TimeRange] = {}
         self._cached: tuple[int, TimeRange] | None = None  # a wall-clock time, and the range then
@@ -235,6 +235,10 @@ class ClusterClock:
         """The time of a start that may have followed a jump, for `resume_from`; 0 for none."""
         return self._doubted_ms if self._is_held() and not self._jump_ms else 0
 
+    def last_active_ms(self) -> int:
+        """Like `now_ms`, but the end of the last run if the start may have followed a jump."""
+        return self._stored_ms if self._is_held() else self.now_ms()
+
     def resume_from(self, stored_ms: int, doubted_ms: int = 0) -> None:
         """Compare the clock at the start with the last `certain_ms` and `doubted_ms`.
 
@@ -247,6 +251,7 @@ class ClusterClock:
             self._jump_ms = gap_ms
         elif gap_ms > _DOWNTIME_MS_MAX:
             self._held_until_ms = self._read_at_ms + SETTLE_MS_MIN
+            self._stored_ms = stored_ms
             self._lasted_ms = doubted_ms if doubted_for_ms >= SETTLE_MS_MIN else 0
             self._doubted_ms = doubted_ms if 0 <= doubted_for_ms < SETTLE_MS_MIN else now_ms
         self._cached = None
@@ -336,21 +341,21 @@ class ClusterClock:
         if self._jump_ms and self._is_jump_over():
             self._jump_ms = 0
         if self._agreed is not None:
-            self._follow_steps(self._agreed)
+            self.steps.observe(at_ms, self._follow_steps(self._agreed))
         former_ms = offset_ms - self._jump_ms
         return TimeRange(offset_ms, min(former_ms, offset_ms), max(former_ms, offset_ms))
 
-    def _follow_steps(self, agreed: TimeRange) -> None:
-        """Update `steps`. A late keepalive also moves the cluster's time, but no host's clock."""
+    def _follow_steps(self, agreed: TimeRange) -> int | None:
+        """The offset for `steps`; None if only a late keepalive may have moved the time."""
         own_ms = self._wall_offset_ms
         if abs(own_ms - agreed.time_ms) <= TOLERANCE_MS:
-            self.steps.observe(self._read_at_ms, own_ms)
-        elif agreed.is_confirmed:
-            if agreed.width_ms > TOLERANCE_MS:  # most hosts report a jump
-                self.steps.observe(self._read_at_ms, agreed.time_ms)
-        elif self._is_only_host():  # its producers use the new time before the next keepalive
+            return own_ms
+        if agreed.is_confirmed:  # a wide range means that most hosts report a jump
+            return agreed.time_ms if agreed.width_ms > TOLERANCE_MS else None
+        if self._is_only_host():  # its producers use the new time before the next keepalive
             self._agreed = _union([TimeRange(own_ms, own_ms, own_ms), agreed])
-            self.steps.observe(self._read_at_ms, own_ms)
+            return own_ms
+        return None
 
     def _is_jump_over(self) -> bool:
         if abs(self._jump_ms) <= TOLERANCE_MS:

@@ -11,11 +11,11 @@ import math
 import struct
 import zlib
 from array import array
-from bisect import bisect_left, bisect_right, insort
-from itertools import chain, compress, islice, takewhile
+from bisect import bisect_left, bisect_right
+from itertools import compress, islice, takewhile
 from typing import TYPE_CHECKING
 
-from streambus_broker.controller.clock_steps import ClockSteps, setback_ms
+from streambus_broker.controller.clock_steps import ClockSteps
 from streambus_broker.coordinators.page_format import BITMAP_BYTES, DEAD_STATE, DEFLATE, SLOT_BITS
 from streambus_protocol import QueuePage
 
@@ -67,16 +67,18 @@ class Page:
         timers: ``due_ms * 1024 + slot`` of the waiting records, ascending.
         has_stored_keys: Whether the stored timers include the keys.
         steps_ms: The `ClockSteps.total_ms` for which the timers are right.
-        earlier_timers: The timers from before the last step, by the total when they were set.
+        began_s: For each timer, the time at which its wait began. It is not stored.
+        setbacks_ms: By slot, how far a timer has moved back with the clock.
     """
 
     __slots__ = (
         "base",
+        "began_s",
         "bitmap",
-        "earlier_timers",
         "failures",
         "has_stored_keys",
         "keys",
+        "setbacks_ms",
         "slots",
         "states",
         "steps_ms",
@@ -86,7 +88,8 @@ class Page:
     def __init__(self, base: int) -> None:
         self.base = base
         self.bitmap = self.steps_ms = 0
-        self.earlier_timers: dict[int, array[int]] = {}
+        self.began_s = array("I")
+        self.setbacks_ms: dict[int, int] = {}
         self.has_stored_keys = False
         self.slots, self.keys, self.timers = array("H"), array("Q"), array("q")
         self.states, self.failures = bytearray(), bytearray()
@@ -113,22 +116,26 @@ class Page:
         if len(self.timers) == self.states.count(DELAYED) + self.states.count(BACKOFF):
             return  # each waiting record has a timer
         waiting = set(compress(self.slots, (each in (DELAYED, BACKOFF) for each in self.states)))
-        self.timers = array("q", [each for each in self.timers if each % PAGE_OFFSETS in waiting])
+        kept = [each % PAGE_OFFSETS in waiting for each in self.timers]
+        self.timers = array("q", compress(self.timers, kept))
+        self.began_s = array("I", compress(self.began_s, kept))
 
-    def retime(self, steps_ms: int) -> bool:
-        """Move each timer back as far as the clock has gone back since; return whether any moved.
+    def retime(self, steps: ClockSteps) -> bool:
+        """Move back the waits whose start is in the future again; return whether a timer changed.
 
-        A step that is undone therefore leaves the earlier timers as they were.
+        Other timers get their original time, also after a step was undone.
         """
-        rest, before, moved = set(self.timers), self.timers, {}
-        self.earlier_timers.pop(self.steps_ms, None)
-        for then_ms, timers in (*self.earlier_timers.items(), (self.steps_ms, before)):
-            if waiting := rest.intersection(timers):
-                rest -= waiting
-                by = setback_ms(then_ms, self.steps_ms) - setback_ms(then_ms, steps_ms) << SLOT_BITS
-                moved[then_ms] = array("q", [max(e + by, e % PAGE_OFFSETS) for e in waiting])
-        self.steps_ms, self.earlier_timers = steps_ms, moved
-        self.timers = array("q", sorted(chain(*moved.values())))
+        before, former_ms, rows = self.timers, self.setbacks_ms, []
+        self.steps_ms, self.setbacks_ms = steps.total_ms, {}
+        for timer, began_s in zip(before, self.began_s, strict=True):
+            due_ms, slot = divmod(timer, PAGE_OFFSETS)
+            if back_ms := steps.setback_since_ms(began_s * 1000):
+                self.setbacks_ms[slot] = back_ms
+            due_ms = max(0, due_ms + former_ms.get(slot, 0) - back_ms)
+            rows.append((due_ms << SLOT_BITS | slot, began_s))
+        rows.sort()
+        self.timers = array("q", [timer for timer, _ in rows])
+        self.began_s = array("I", [began_s for _, began_s in rows])
         return self.timers != before
 
     def encode(self, *, with_timers: bool, with_keys: bool) -> QueuePage:
@@ -171,6 +178,10 @@ class Page:
         return data[BITMAP_BYTES + 8 * len(slots) :]
 
 
+def _to_seconds(time_ms: int) -> int:
+    return min(max(time_ms // 1000, 0), 2**32 - 1)
+
+
 def _slots_of(bitmap: int) -> Iterable[int]:
     return compress(_SLOTS, map("1".__eq__, f"{bitmap:b}"[::-1]))
 
@@ -201,9 +212,10 @@ class PageTable:
         self._steps_ms = self._steps.total_ms
         self._to_retime: list[Page] = []
 
-    def load(self, page: Page) -> None:
-        """Add a stored page that follows all others."""
+    def load(self, page: Page, began_ms: int = 0) -> None:
+        """Add a stored page that follows all others; its waits count as begun at ``began_ms``."""
         page.steps_ms = self._steps_ms
+        page.began_s = array("I", [_to_seconds(began_ms)]) * len(page.timers)
         self.pages[page.base] = self._unfinished[page.base] = page
         for state in set(page.states):
             self.counts[state] += page.states.count(state)
@@ -374,11 +386,15 @@ class PageTable:
 
     # --- timers --------------------------------------------------------------------------------
 
-    def add_timer(self, page: Page, index: int, due_ms: int) -> None:
-        """Set the due time of a record that has none."""
+    def add_timer(self, page: Page, index: int, due_ms: int, began_ms: int) -> None:
+        """Set a record's only due time, which allows for the steps since its wait began."""
         self._retime(page)
         timer = due_ms << SLOT_BITS | page.slots[index]
-        insort(page.timers, timer)
+        position = bisect_right(page.timers, timer)
+        page.timers.insert(position, timer)
+        page.began_s.insert(position, _to_seconds(began_ms))
+        if back_ms := self._steps.setback_since_ms(began_ms):
+            page.setbacks_ms[page.slots[index]] = back_ms
         self.dirty[page.base] = True
         if page.timers[0] == timer:
             self._index_timers(page)
@@ -392,7 +408,7 @@ class PageTable:
         return not self._to_retime
 
     def _retime(self, page: Page) -> None:
-        if page.steps_ms != self._steps.total_ms and page.retime(self._steps.total_ms):
+        if page.steps_ms != self._steps.total_ms and page.retime(self._steps):
             self.dirty[page.base] = True
             self._index_timers(page)
 
@@ -410,6 +426,8 @@ class PageTable:
         """Remove the timer that `next_due_ms` has just reported, and return its record."""
         page = self.pages[self._due[0][1]]
         slot = page.timers.pop(0) % PAGE_OFFSETS
+        del page.began_s[0]
+        page.setbacks_ms.pop(slot, None)
         if page.timers:
             heapq.heapreplace(self._due, (page.timers[0] >> SLOT_BITS, page.base))
         else:

@@ -201,7 +201,7 @@ class SharePartition:
         state.cursor = min(state.cursor, self._log.next_offset)
         while True:
             for page in part.pages:
-                state.load(page)
+                state.load(page, node.time.last_active_ms())
                 await time_slice.yield_if_expired()
             if not part.has_more:
                 break

@@ -249,7 +249,7 @@ class LogScanner:
             state.drop_unread(start, stop)
         else:
             keys, due_ms = self._keys_and_due_times(batch, range(start, stop))
-            state.resolve_unread(start, stop, keys, due_ms, now_ms)
+            state.resolve_unread(start, stop, keys, due_ms, now_ms, self._sent_ms(batch, now_ms))
         return stop
 
     def _defer(self, error: RemotePendingError | RemoteReadError) -> None:
@@ -338,12 +338,17 @@ class LogScanner:
         self._count_gap(run.start, now_ms)
         if run:
             keys, due_ms = self._keys_and_due_times(batch, run)
-            state.add(run.start, run.stop, keys, due_ms, now_ms)
+            state.add(run.start, run.stop, keys, due_ms, now_ms, self._sent_ms(batch, now_ms))
         return run.stop
 
     def _keys_and_due_times(self, batch: Batch, run: range) -> tuple[Sequence[int], Sequence[int]]:
         keys = batch.key_hashes(run) if self._state.settings.order == "key" else ()
         return keys, self.due_times_ms(batch, run) if self.honours_delays else ()
+
+    def _sent_ms(self, batch: Batch, now_ms: int) -> int:
+        """When a batch was sent; only a step back explains a timestamp in the future."""
+        sent_ms, steps = batch.header.max_timestamp_ms, self._context.node.time.steps
+        return sent_ms if steps.setback_since_ms(sent_ms) else min(sent_ms, now_ms)
 
     def due_times_ms(self, batch: Batch, run: range) -> Sequence[int]:
         """The due times of records, less any step back of the clock since they were sent."""

@@ -203,12 +203,12 @@ class QueueState:
 
     # --- loading and storing -------------------------------------------------------------------
 
-    def load(self, stored: QueuePage) -> None:
+    def load(self, stored: QueuePage, began_ms: int = 0) -> None:
         """Add the next stored page. Records from the cursor on were truncated, and are dropped."""
         page = Page.decode(stored)
         if self.settings.order != "key":
             del page.keys[:]
-        self.table.load(page)
+        self.table.load(page, began_ms)
         if (kept := bisect_left(page.slots, self.cursor - page.base)) < len(page.slots):
             self.table.remove(page, kept, len(page.slots))
 
@@ -254,7 +254,13 @@ class QueueState:
     # --- delivery ------------------------------------------------------------------------------
 
     def add(
-        self, start: int, stop: int, keys: Sequence[int], due_ms: Sequence[int], now_ms: int
+        self,
+        start: int,
+        stop: int,
+        keys: Sequence[int],
+        due_ms: Sequence[int],
+        now_ms: int,
+        sent_ms: int = 0,
     ) -> None:
         """Track consecutive records of one page. ``keys`` and ``due_ms`` may be empty."""
         holds_back_keys = self.table.counts[UNREAD] and any(keys)
@@ -266,7 +272,7 @@ class QueueState:
             self.table.move(compress(range(start, stop), keys), UNREAD)
             due_ms = [0 if keys[index] else due for index, due in enumerate(due_ms)]
             keys = ()
-        self._delay(page, len(page.slots) - (stop - start), due_ms, now_ms)
+        self._delay(page, len(page.slots) - (stop - start), due_ms, now_ms, sent_ms)
         self._order(start, keys, due_ms, now_ms)
 
     def _order(self, start: int, keys: Sequence[int], due_ms: Sequence[int], now_ms: int) -> None:
@@ -276,11 +282,13 @@ class QueueState:
         if keys:
             self.table.move(self._keys.add(start, keys), BLOCKED)
 
-    def _delay(self, page: Page, first: int, due_ms: Sequence[int], now_ms: int) -> None:
+    def _delay(
+        self, page: Page, first: int, due_ms: Sequence[int], now_ms: int, sent_ms: int
+    ) -> None:
         for index, due in enumerate(due_ms, first):
             if due > now_ms:
                 self.table.set_state(page, index, DELAYED)
-                self.table.add_timer(page, index, due)
+                self.table.add_timer(page, index, due, sent_ms)
 
     def pass_unread(self, stop: int) -> None:
         """Move the cursor within its page, and track the offsets that may hold jobs as unread."""
@@ -293,13 +301,19 @@ class QueueState:
         self.cursor = stop
 
     def resolve_unread(
-        self, start: int, stop: int, keys: Sequence[int], due_ms: Sequence[int], now_ms: int
+        self,
+        start: int,
+        stop: int,
+        keys: Sequence[int],
+        due_ms: Sequence[int],
+        now_ms: int,
+        sent_ms: int = 0,
     ) -> None:
         """Like `add`, for the first unread offsets."""
         [(page, first, _)] = self.table.spans(start, stop)
         self.table.set_state(page, first, AVAILABLE, stop - start)
         page.set_keys(first, keys)
-        self._delay(page, first, due_ms, now_ms)
+        self._delay(page, first, due_ms, now_ms, sent_ms)
         self._order(start, keys, due_ms, now_ms)
 
     @property
@@ -590,7 +604,9 @@ class QueueState:
     def _retry(self, page: Page, index: int, wait_ms: int, now_ms: int) -> None:
         if wait_ms:
             self.table.set_state(page, index, BACKOFF)
-            self.table.add_timer(page, index, now_ms + wait_ms + 1)  # now_ms is rounded down
+            self.table.add_timer(
+                page, index, now_ms + wait_ms + 1, now_ms
+            )  # now_ms is rounded down
         else:
             self._make_available(page, index)
 
