@@ -7,6 +7,7 @@ import pytest
 from streambus_broker.controller.common_time import ClusterClock, TimeRange
 from streambus_client import AsyncProducer
 from streambus_client.errors import BrokerError
+from streambus_protocol import CAPPED_RELEASE
 from tests.queues.raw import DAY_MS, RELEASE, RETURN, offsets, simulate, simulated
 
 HOUR_MS = 3_600_000
@@ -149,6 +150,24 @@ async def test_a_step_back_after_a_restart_prolongs_no_stored_wait(world):
     assert not await member.fetch(wait_ms=1000)
     set_clocks(world, -HOUR_MS)
     assert await fetch_at(world, member, due_ms)
+
+
+@pytest.mark.parametrize("restarts", [False, True], ids=["sleep", "downtime"])
+@pytest.mark.parametrize("days", [3, 400])
+def test_a_doubted_time_limits_a_wait_but_gives_up_no_job(restarts, days):
+    async def scenario(world):
+        await asyncio.sleep(3)  # the broker stores its time, which the next change syncs
+        member = await world.create()
+        await send(world)
+        set_clocks(world, days * DAY_MS)
+        member = await world.restart() if restarts else member
+        jobs = await member.fetch(wait_ms=25_000)
+        await member.ack(jobs, CAPPED_RELEASE, 5 * DAY_MS)
+        assert (await world.status()).waiting == 1
+        set_clocks(world, (days + 4) * DAY_MS - 60_000)  # the topic keeps records for a week
+        assert offsets(await member.fetch(wait_ms=3000)) == ([0] if days == 3 else [])
+
+    simulate(scenario, brokers=1)
 
 
 def test_an_outvoted_leader_moves_no_job_that_is_sent_after_a_step():

@@ -28,7 +28,7 @@ from streambus_broker.queues.scanner import LogScanner
 from streambus_broker.queues.state import QueueState, lock_lost_error
 from streambus_broker.queues.state_store import SUCCESS
 from streambus_broker.queues.state_writer import StateWriter
-from streambus_broker.queues.waits import fit_wait_ms
+from streambus_broker.queues.waits import allows_shorter_wait, fit_wait_ms
 from streambus_protocol import (
     ABANDONED,
     CAPPED_RELEASE,
@@ -439,10 +439,12 @@ class SharePartition:
     def _left_ms(self, offset: int, wanted_ms: int) -> float:
         """A record's remaining retention, or a lower bound of it that covers ``wanted_ms``.
 
-        The record counts as new if it cannot be read now, or while retention is paused.
+        The record counts as new if it cannot be read now, or while the time is mocked. A time that
+        is in doubt may shorten a wait, but gives up no record.
         """
-        kept_ms, now_ms = self._log.settings.age_ms_max - 1, self._node.time.earliest_ms()
-        if now_ms is None or kept_ms == math.inf:
+        time, retention_ms = self._node.time, self._log.settings.age_ms_max
+        kept_ms, now_ms = retention_ms - 1, time.now_ms()
+        if kept_ms == math.inf or time.mocked_ms():
             return kept_ms
         known, timestamp_ms = self._aged  # later records expire no earlier
         if offset < known or timestamp_ms + kept_ms < now_ms + wanted_ms:
@@ -451,6 +453,8 @@ class SharePartition:
                 batch = self._reader.batch_from(offset, min(offset + 1, self.state.cursor))
                 if batch is not None:
                     _, timestamp_ms = self._aged = offset, batch.retention_timestamp_ms
+        if not allows_shorter_wait(timestamp_ms + kept_ms - now_ms, retention_ms):
+            now_ms = time.earliest_ms() or timestamp_ms
         return kept_ms - max(0, now_ms - timestamp_ms)
 
     def _fit_wait_ms(self, offset: int, wait_ms: int) -> int | None:
