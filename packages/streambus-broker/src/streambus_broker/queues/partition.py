@@ -454,7 +454,7 @@ class SharePartition:
                 if batch is not None:
                     _, timestamp_ms = self._aged = offset, batch.retention_timestamp_ms
         if not allows_shorter_wait(timestamp_ms + kept_ms - now_ms, retention_ms):
-            now_ms = time.earliest_ms() or timestamp_ms
+            now_ms = time.earliest_ms() or 0
         return kept_ms - max(0, now_ms - timestamp_ms)
 
     def _fit_wait_ms(self, offset: int, wait_ms: int) -> int | None:
