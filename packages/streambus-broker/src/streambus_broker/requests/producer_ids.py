@@ -15,10 +15,13 @@ Source: KIP-98, KIP-360.
 from __future__ import annotations
 
 import asyncio
+from collections import OrderedDict, deque
 from typing import TYPE_CHECKING
 
 from streambus_broker.controller.commands import TakeProducerIds
 from streambus_broker.errors import RefusedError, UncertainError
+from streambus_broker.log.producers import RETRY_WINDOW_S
+from streambus_broker.security.principal import user_of
 from streambus_protocol import ErrorCode, InitProducerIdRequest, InitProducerIdResponse, NamedTuple
 
 if TYPE_CHECKING:
@@ -33,6 +36,10 @@ ID_BLOCK_SIZE = 1_000
 """The number of ids that a broker reserves at once."""
 RANDOM_BITS = 32
 PRODUCER_EPOCH_MAX = 2**15 - 1  # the batch header has 16 bits for it
+REUSE_AFTER_IDS = 500
+"""Ids are reused while this many are assigned per `RETRY_WINDOW_S`: 1% of a partition's limit."""
+_REUSABLE_IDS_MAX = 10_000
+_REUSED_EPOCH_MAX = 1_000  # leaves most epochs for the producer's own bumps
 
 
 class ProducerIdentity(NamedTuple):
@@ -102,6 +109,49 @@ class ProducerIdAllocator:
         return ProducerIdentity(producer_id, epoch + 1)
 
 
+class ReusableIds:
+    """Passes the ids of closed producers on to new ones, so that partitions track few ids. Pure.
+
+    Rules:
+        1. The next producer gets the next epoch, so partitions see an ordinary epoch bump. They
+           forget nothing: a late batch of the closed producer is a duplicate, or is fenced.
+        2. Each assignment is released at most once, so no two producers share an epoch.
+        3. An id stays with one user, because other users must not know it.
+        4. Losing a release, or this whole state, only means that an id is not reused.
+    """
+
+    def __init__(self) -> None:
+        self._assigned_s: deque[float] = deque(maxlen=REUSE_AFTER_IDS)
+        self._users: OrderedDict[ProducerIdentity, str] = OrderedDict()
+        self._released: deque[tuple[str, ProducerIdentity]] = deque(maxlen=_REUSABLE_IDS_MAX)
+
+    def take(self, user: str) -> ProducerIdentity | None:
+        """Remove the id that a user has released last, and return it with its next epoch."""
+        for index, (owner, identity) in enumerate(self._released):
+            if owner == user:
+                del self._released[index]
+                return identity._replace(epoch=identity.epoch + 1)
+        return None
+
+    def assign(self, identity: ProducerIdentity, user: str, now_s: float) -> bool:
+        """Record an assignment; return whether its producer should release the id."""
+        times_s = self._assigned_s
+        times_s.append(now_s)
+        is_busy = len(times_s) == REUSE_AFTER_IDS and now_s - times_s[0] < RETRY_WINDOW_S
+        if not is_busy or identity.epoch >= _REUSED_EPOCH_MAX:
+            return False
+        self._users[identity] = user
+        if len(self._users) > _REUSABLE_IDS_MAX:
+            self._users.popitem(last=False)
+        return True
+
+    def release(self, identity: ProducerIdentity, user: str) -> None:
+        """Make an id available again, if it is assigned to this user with this epoch."""
+        if self._users.get(identity) == user:
+            del self._users[identity]
+            self._released.appendleft((user, identity))
+
+
 class ProducersApi:
     """Handles INIT_PRODUCER_ID.
 
@@ -118,16 +168,30 @@ class ProducersApi:
             return quorum.propose(TakeProducerIds(count))
 
         self.ids = ProducerIdAllocator(take_block, lambda: node.state.next_producer_id, node.random)
+        self._reusable = ReusableIds()
+        self._node = node
 
-    async def init(self, call: Call, request: InitProducerIdRequest) -> InitProducerIdResponse:
-        """Handle INIT_PRODUCER_ID: allocate a producer id, or bump a producer's epoch."""
-        del call
+    def init(
+        self, call: Call, request: InitProducerIdRequest
+    ) -> Awaitable[InitProducerIdResponse] | None:
+        """Handle INIT_PRODUCER_ID: assign or release a producer id, or bump a producer's epoch."""
         before = ProducerIdentity(request.producer_id, request.producer_epoch)
+        user = user_of(call.connection.principal)
+        if request.is_release:
+            self._reusable.release(before, user)
+            return None
+        return self._assign(before, user, may_reuse=request.may_reuse)
+
+    async def _assign(
+        self, before: ProducerIdentity, user: str, *, may_reuse: bool
+    ) -> InitProducerIdResponse:
         try:
-            known = before != (-1, -1)
-            identity = await (self.ids.bump_epoch(before) if known else self.ids.take())
+            if before != (-1, -1):
+                return InitProducerIdResponse(0, None, *await self.ids.bump_epoch(before))
+            identity = (may_reuse and self._reusable.take(user)) or await self.ids.take()
         except RefusedError as error:
             return InitProducerIdResponse(error.code, error.detail, -1, -1)
         except UncertainError as error:
             return InitProducerIdResponse(ErrorCode.REQUEST_TIMED_OUT, str(error), -1, -1)
-        return InitProducerIdResponse(0, None, *identity)
+        wants_release = may_reuse and self._reusable.assign(identity, user, self._node.steady_s())
+        return InitProducerIdResponse(0, None, *identity, wants_release)

@@ -14,11 +14,13 @@ from streambus_client._network.operations import OVERDUE_S, WriteOutcome
 from streambus_client.errors import ConnectionLostError, RequestTimedOutError
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
+    from collections.abc import Awaitable, Callable, Iterable
 
     from streambus_client._addresses import Address
     from streambus_client._aio._tasks import BackgroundTasks
     from streambus_client._network.operations import Call, Session
+
+_LAST_WRITE_S = 0.1
 
 
 class AsyncConnectionPool:
@@ -119,6 +121,13 @@ class AsyncConnectionPool:
         except (ConnectionLostError, RequestTimedOutError) as error:
             self._session.circuits.record_failure(call.address, str(error), self._session.clock())
             raise
+
+    async def send_last(self, address: Address, requests: Iterable[tuple[Any, ...]]) -> None:
+        """Before `close`, write one-way requests if an open connection takes them promptly."""
+        if (connection := self.ready(address)) is not None:
+            with anyio.move_on_after(_LAST_WRITE_S):
+                for request in requests:
+                    await connection.send_request(request, answered=False)
 
     async def close(self) -> None:
         """Close every connection."""

@@ -36,6 +36,7 @@ from streambus_client._producer.core import (
 )
 from streambus_client._producer.encoding import encode_record
 from streambus_client._producer.fences import Fence
+from streambus_client._producer.idempotence import Sequencer
 from streambus_client._producer.plain_sends import PlainSendGuard
 from streambus_client._tracing import Tracing
 from streambus_client._types import RecordMetadata, TopicPartition, merge_health
@@ -52,7 +53,6 @@ if TYPE_CHECKING:
 
     from streambus_client._arguments import FlatHeaders
     from streambus_client._options import ClientOptions, ProducerOptions
-    from streambus_client._producer.idempotence import Sequencer
     from streambus_client._producer.outcome import Outcome
     from streambus_client._types import ClientHealth, HeadersLike
     from streambus_protocol import ProducerStamp
@@ -389,8 +389,20 @@ class AsyncSendingClient(AsyncEncodingClient):
             if not self._closed:
                 with contextlib.suppress(TimeoutError):
                     await self._flush(timeout)
+                    await self._release_ids()
         finally:
             await self._shutdown()
+
+    async def _release_ids(self) -> None:
+        """Let busy brokers reuse this producer's ids. A failure is harmless."""
+        with contextlib.suppress(ClientError):
+            if IS_ASYNC:
+                self._check_open()  # after a fork, the parent still uses the ids
+            with self._lock:
+                sequencers = filter(None, (*self._sequencers, self._core.sender.sequencer))
+                releases = Sequencer.release(sequencers)
+            for address, requests in releases.items():
+                await self._pool.send_last(address, requests)
 
     async def __aexit__(
         self,

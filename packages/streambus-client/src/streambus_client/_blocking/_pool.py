@@ -28,7 +28,7 @@ from streambus_client.errors import ConnectionLostError, RequestTimedOutError
 from streambus_client.runtime.clocks import monotonic
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterable
 
     from streambus_client._addresses import Address
     from streambus_client._network.connection import Response
@@ -200,6 +200,15 @@ class ConnectionPool:
                 idle.pop().close()
             except IndexError:
                 return
+
+    def send_last(self, address: Address, requests: Iterable[tuple[Any, ...]]) -> None:
+        """Before `close`, write one-way requests if an idle connection takes them at once."""
+        if (connection := self.take_idle(address)) is not None:
+            with contextlib.closing(connection):
+                for request in requests:
+                    connection.queue_request(request, answered=False)
+                    if not connection.send_queued(blocking=False):
+                        break
 
     def close(self) -> None:
         """Close every connection; a thread that waits on one gets ``ConnectionLostError``."""

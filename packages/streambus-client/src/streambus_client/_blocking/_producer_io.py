@@ -39,6 +39,7 @@ from streambus_client._producer.core import (
 )
 from streambus_client._producer.encoding import encode_record
 from streambus_client._producer.fences import Fence
+from streambus_client._producer.idempotence import Sequencer
 from streambus_client._producer.plain_sends import PlainSendGuard
 from streambus_client._tracing import Tracing
 from streambus_client._types import RecordMetadata, TopicPartition, merge_health
@@ -55,7 +56,6 @@ if TYPE_CHECKING:
 
     from streambus_client._arguments import FlatHeaders
     from streambus_client._options import ClientOptions, ProducerOptions
-    from streambus_client._producer.idempotence import Sequencer
     from streambus_client._producer.outcome import Outcome
     from streambus_client._types import ClientHealth, HeadersLike
     from streambus_protocol import ProducerStamp
@@ -370,8 +370,18 @@ class SendingClient(EncodingClient):
             if not self._closed:
                 with contextlib.suppress(TimeoutError):
                     self._flush(timeout)
+                    self._release_ids()
         finally:
             self._shutdown()
+
+    def _release_ids(self) -> None:
+        """Let busy brokers reuse this producer's ids. A failure is harmless."""
+        with contextlib.suppress(ClientError):
+            with self._lock:
+                sequencers = filter(None, (*self._sequencers, self._core.sender.sequencer))
+                releases = Sequencer.release(sequencers)
+            for address, requests in releases.items():
+                self._pool.send_last(address, requests)
 
     def __exit__(
         self,

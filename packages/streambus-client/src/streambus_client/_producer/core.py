@@ -642,20 +642,24 @@ def _send_batch(
 
 
 def new_sequencer(
-    session: Session, deadline: float, attempt_s_min: float = 0.0
+    session: Session, deadline: float, attempt_s_min: float = 0.0, *, may_reuse: bool = True
 ) -> Operation[Sequencer]:
     """Request a producer id from the cluster; the timeouts are as in `request_any`.
+
+    With ``may_reuse``, the id may be that of a closed producer, with a higher epoch.
 
     Raises:
         ClientError: no broker assigned an id before the deadline, or the request failed with a
             non-retriable error.
     """
-    request = InitProducerIdRequest(NO_PRODUCER.producer_id, NO_PRODUCER.producer_epoch)
+    request = InitProducerIdRequest(NO_PRODUCER.producer_id, NO_PRODUCER.producer_epoch, may_reuse)
     with WriteOutcome(), RetryDeadline(session, "a producer id", deadline) as retry:
         while True:
-            response, _ = yield from request_any(session, request, deadline, attempt_s_min)
+            response, address = yield from request_any(session, request, deadline, attempt_s_min)
             if not response.error:
-                return Sequencer(response.producer_id, response.producer_epoch)
+                sequencer = Sequencer(response.producer_id, response.producer_epoch)
+                sequencer.release_to = address if response.wants_release else None
+                return sequencer
             failure = error_for(response.error, "a producer id", response.detail or "")
             if not failure.retriable:
                 raise failure

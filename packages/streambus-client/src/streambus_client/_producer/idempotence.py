@@ -14,7 +14,7 @@ Rules:
        its epoch for that partition, and restarts at sequence number 0. If the old batch arrives
        later, the broker refuses its stale epoch.
 
-Brokers track the producer epoch separately for each partition, and producer ids are never shared.
+Brokers track the epoch separately for each partition, and open producers never share an id.
 The producer can therefore bump an epoch without contacting a broker.
 
 Source: KIP-98 (idempotent producer), KIP-360 (epoch bump after errors).
@@ -25,9 +25,12 @@ from __future__ import annotations
 from enum import Enum
 from typing import TYPE_CHECKING
 
-from streambus_protocol import ErrorCode, ProducerStamp
+from streambus_protocol import ErrorCode, InitProducerIdRequest, ProducerStamp
 
 if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from streambus_client._addresses import Address
     from streambus_client._types import TopicPartition
 
 SEQUENCE_MASK = 2**31 - 1
@@ -62,14 +65,16 @@ class Sequencer:
     Attributes:
         exhausted: whether some partition has used up all epochs, or another producer has written
             under this id. The caller must then obtain a sequencer with a new producer id.
+        release_to: the broker that wants to reuse the id with the next epoch; None after a bump.
     """
 
-    __slots__ = ("_epoch", "_sequences", "exhausted", "flags", "producer_id")
+    __slots__ = ("_epoch", "_sequences", "exhausted", "flags", "producer_id", "release_to")
 
     def __init__(self, producer_id: int, epoch: int = 0, flags: int = 0) -> None:
         self.producer_id = producer_id
         self.flags = flags
         self.exhausted = False
+        self.release_to: Address | None = None
         self._epoch = epoch
         self._sequences: dict[
             TopicPartition, tuple[int, int]
@@ -107,6 +112,7 @@ class Sequencer:
 
     def bump_epoch(self, where: TopicPartition) -> None:
         """Bump a partition's epoch after a batch was abandoned (rule 3)."""
+        self.release_to = None
         state = self._sequences.get(where)
         if state is None:
             return
@@ -133,6 +139,20 @@ class Sequencer:
         self.bump_epoch(where)
         if code == ErrorCode.INVALID_PRODUCER_EPOCH:
             self.exhausted = True
+
+    @staticmethod
+    def release(sequencers: Iterable[Sequencer]) -> dict[Address, list[InitProducerIdRequest]]:
+        """Stop using the ids that brokers want to reuse; return the requests for each broker."""
+        requests: dict[Address, list[InitProducerIdRequest]] = {}
+        for each in sequencers:
+            if each.release_to is not None:
+                each.exhausted = True
+            # Read it again: a send in another thread has either bumped the epoch by now, or will
+            # find the id exhausted before it uses the next epoch.
+            if (address := each.release_to) is not None:
+                request = InitProducerIdRequest(each.producer_id, each._epoch, is_release=True)
+                requests.setdefault(address, []).append(request)
+        return requests
 
 
 def late_retry_warning(where: TopicPartition, stamp: ProducerStamp, age_s: float) -> str | None:

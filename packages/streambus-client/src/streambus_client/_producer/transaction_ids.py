@@ -83,7 +83,9 @@ class TransactionIds:
             ClientError: no broker has assigned an id, or the coordinator is unavailable.
         """
         if self._count >= TRANSACTIONS_PER_PRODUCER:
-            known = yield from new_sequencer(self._session, deadline, attempt_s_min)
+            known = yield from new_sequencer(
+                self._session, deadline, attempt_s_min, may_reuse=False
+            )
             if self._count >= TRANSACTIONS_PER_PRODUCER:
                 self._producer_id, self._count, self._renew_at_s = known.producer_id, 0, -math.inf
         if self.member is None or self.is_ready:

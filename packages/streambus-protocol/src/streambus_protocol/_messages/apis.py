@@ -146,7 +146,7 @@ APIS: dict[int, Api] = {
         Api(ApiKey.ALTER_TOPICS, 0, 1, m.AlterTopicsRequest, m.AlterTopicsResponse),
         Api(ApiKey.DESCRIBE_TOPICS, 0, 1, m.DescribeTopicsRequest, m.DescribeTopicsResponse),
         Api(ApiKey.HEALTH, 0, 2, m.HealthRequest, m.HealthResponse),
-        Api(ApiKey.INIT_PRODUCER_ID, 0, 0, cm.InitProducerIdRequest, cm.InitProducerIdResponse),
+        Api(ApiKey.INIT_PRODUCER_ID, 0, 1, cm.InitProducerIdRequest, cm.InitProducerIdResponse),
         Api(
             ApiKey.OFFSET_FOR_LEADER_EPOCH,
             0,

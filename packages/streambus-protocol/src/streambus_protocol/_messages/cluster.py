@@ -18,19 +18,27 @@ class NoResponse(NamedTuple):
 
 
 class InitProducerIdRequest(NamedTuple):
-    """Request a new producer id or, given an existing id and epoch, that id's next epoch."""
+    """Request a new producer id or, given an existing id and epoch, that id's next epoch.
+
+    With ``may_reuse``, the broker may assign a closed producer's id, with a higher epoch. With
+    ``is_release``, a closing producer promises that it has not used and will not use a higher
+    epoch of its id. A release gets no response.
+    """
 
     producer_id: Int64
     producer_epoch: Int32
+    may_reuse: Annotated[bool, Since(1)] = False
+    is_release: Annotated[bool, Since(1)] = False
 
 
 class InitProducerIdResponse(NamedTuple):
-    """A unique producer id and its starting epoch."""
+    """A producer id, its starting epoch, and whether the producer should release it on closing."""
 
     error: UInt16
     detail: str | None
     producer_id: Int64
     producer_epoch: Int32
+    wants_release: Annotated[bool, Since(1)] = False
 
 
 class EpochQuery(NamedTuple):
