@@ -97,6 +97,13 @@ def test_rewind_is_followed_and_a_trial_read_is_named(move, old, new):
     assert offsets(new) == [0, 3]
 
 
+def test_rewind_on_the_target_before_the_switch_is_undone(move, old, new):
+    move.run("groups")
+    new.reset_group("g", {A: 0})
+    move.run(*CUTOVER)
+    assert offsets(new) == [1, 1]
+
+
 @pytest.mark.parametrize(
     ("origin", "destination", "last_copied", "expected"),
     [
@@ -184,8 +191,40 @@ def test_stranded_record_does_not_replace_a_newer_value(source, target, move, ol
     new.alter_topic("a", config={"cleanup_policy": "compact"})
     write(target, "a", b"v3", key=b"k", timestamp_ms=3)
     assert "1 left out" in move.run("copy", "--stranded")
+    write(source, "a", b"v4", key=b"other", timestamp_ms=1)  # Kafka's own order counts
+    move.run("copy", "--stranded")
     values = {each.key: each.value for each in read_all(target.address, "a") if each.key}
-    assert values == {b"k": b"v3", b"other": b"v2"}
+    assert values == {b"k": b"v3", b"other": b"v4"}
+
+
+def test_records_that_cannot_be_brought_over_yet_are_named(source, target, move, old, new):
+    def is_named(problem):
+        return all(problem in move.run(*each, code=8) for each in (["status"], ["verify"], bring))
+
+    bring = ("copy", "--stranded")
+    move.run(*CUTOVER)
+    confluent = pytest.importorskip("confluent_kafka")
+    options = {"transactional.id": "late", "transaction.timeout.ms": 600_000}
+    producer = confluent.Producer({"bootstrap.servers": source.address, **options})
+    producer.init_transactions()
+    producer.begin_transaction()
+    producer.produce("a", b"3")
+    producer.flush()
+    assert is_named("a[0] has an open transaction at offset 3")
+    producer.commit_transaction()
+    wait_until(lambda: len(read_all(source.address, "a")) == 4)
+    old.alter_topic("a", partitions=2)
+    move.run(*bring)  # an empty partition strands nothing
+    write(source, "a", b"4", partition=1)
+    assert is_named("a[1] exists only there")
+    new.alter_topic("a", partitions=2)
+    move.run(*bring)
+    wait_until(lambda: [len(read_all(target.address, "a", n)) for n in (0, 1)] == [4, 1])
+    old.delete_topic("b")
+    old.create_topic("b", partitions=1)
+    move.run("status")
+    write(source, "b", b"0")
+    assert is_named("b[0] was created again")
 
 
 @pytest.mark.parametrize("policy", ["delete", "compact"])

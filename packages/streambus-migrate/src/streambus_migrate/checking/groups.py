@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING, Any
 from streambus_client import TopicPartition
 from streambus_client.errors import GroupNotFoundError
 from streambus_migrate.source.groups import committed_offsets
-from streambus_migrate.target import MigrationState, fetch_migration_state
 
 if TYPE_CHECKING:
     from collections.abc import Collection
@@ -68,13 +67,12 @@ async def was_opened_by_hand(clusters: Clusters, topic: PlannedTopic) -> bool:
 
 
 async def describe_groups_left(clusters: Clusters, plan: Plan, topic: PlannedTopic) -> list[str]:
-    """Describe the groups that lack offsets on a topic that was made writable by hand.
+    """Describe the groups that lack offsets on a writable topic, if it was opened by hand.
 
     Raises:
         SourceError, ClientError: One of the clusters does not respond.
     """
-    state = await fetch_migration_state(clusters.admin, plan, topic)
-    if state is not MigrationState.SWITCHED or not await was_opened_by_hand(clusters, topic):
+    if not await was_opened_by_hand(clusters, topic):
         return []
     left = []
     for group in plan.groups:

@@ -13,7 +13,7 @@ from streambus_client import TopicPartition
 from streambus_migrate.checkpoints import stranded_key
 from streambus_migrate.comparison import Record, records_of
 from streambus_migrate.source.fetcher import fetch_committed
-from streambus_migrate.source.inventory import EARLIEST, LATEST, list_offsets
+from streambus_migrate.source.inventory import EARLIEST, LATEST, high_watermarks, list_offsets
 from streambus_migrate.target import read_batches
 from streambus_protocol import decode_columns, iterate_batches, kafka
 
@@ -73,8 +73,33 @@ async def find_divergences(clusters: Clusters, topic: PlannedTopic) -> list[Dive
 
 async def describe_stranded(clusters: Clusters, topics: Iterable[PlannedTopic]) -> list[str]:
     """Describe the stranded records of topics that are cut over; raises as `find_divergences`."""
-    found = [each for topic in topics for each in await find_divergences(clusters, topic)]
-    return [str(each) for each in found if each.stranded]
+    lines = []
+    for topic in topics:
+        lines += [str(each) for each in await find_divergences(clusters, topic) if each.stranded]
+        lines += await describe_blocked(clusters, topic)
+    return lines
+
+
+async def describe_blocked(clusters: Clusters, topic: PlannedTopic) -> list[str]:
+    """Describe the stranded records that `find_divergences` cannot reach; raises as it does."""
+    source, lines = clusters.source, []
+    if (theirs := (await source.topics([topic.name])).get(topic.name)) is None:
+        return []
+    count = len((await clusters.admin.describe_topic(topic.name)).partitions)
+    partitions = [TopicPartition(topic.name, number) for number in range(len(theirs.partitions))]
+    ends = await high_watermarks(source, partitions)  # first, so a new record is no transaction
+    stable = await list_offsets(source, partitions, LATEST)
+    for tp in (each for each in partitions if ends[each]):
+        if theirs.topic_id.hex() != topic.id:
+            why = "was created again there; copy its records yourself, and delete it"
+        elif tp.partition >= count:
+            why = "exists only there; add it on the target, then run `migrate copy --stranded`"
+        elif stable[tp] < ends[tp]:
+            why = f"has an open transaction at offset {stable[tp]}; retry when it has ended"
+        else:
+            continue
+        lines.append(f"Kafka is ahead: {tp} {why}")
+    return lines
 
 
 async def _examine(clusters: Clusters, tp: TopicPartition, in_kafka: range) -> Divergence | None:

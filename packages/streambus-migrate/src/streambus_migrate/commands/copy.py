@@ -341,7 +341,7 @@ def copy(
 
 
 async def _copy_stranded(plan_file: str, names: list[str]) -> int:
-    from streambus_migrate.checking.stranded import find_divergences
+    from streambus_migrate.checking.stranded import describe_blocked, find_divergences
     from streambus_migrate.clusters import open_clusters
     from streambus_migrate.copying.stranded import copy_stranded
     from streambus_migrate.plan import read_plan
@@ -357,6 +357,9 @@ async def _copy_stranded(plan_file: str, names: list[str]) -> int:
                     for each in await find_divergences(clusters, topic)
                     if each.stranded
                 ]
+                for line in await describe_blocked(clusters, topic):
+                    print_message(line)
+                    complete.append(False)
     if not complete:
         print_message("no record is stranded in Kafka")
     return 0 if all(complete) else EXIT_CHECK_FAILED
@@ -389,9 +392,11 @@ def verify(
 
         from streambus_migrate.checking.groups import compare_groups, describe_groups_left
         from streambus_migrate.checking.report import make_report
+        from streambus_migrate.checking.stranded import describe_blocked
         from streambus_migrate.checking.verifier import verify_topic
         from streambus_migrate.clusters import open_clusters
         from streambus_migrate.plan import read_plan
+        from streambus_migrate.target import MigrationState, fetch_migration_state
 
         migration = read_plan(plan_file)
         missing_schemas = include_schemas(registry, target_registry, dry_run=True)
@@ -400,7 +405,10 @@ def verify(
             results, left = [], []
             for topic in chosen_topics:
                 results += await verify_topic(clusters, migration, topic, warn=print_message)
-                left += await describe_groups_left(clusters, migration, topic)
+                state = await fetch_migration_state(clusters.admin, migration, topic)
+                if state is MigrationState.SWITCHED:
+                    left += await describe_groups_left(clusters, migration, topic)
+                    left += await describe_blocked(clusters, topic)
             names = {topic.name for topic in chosen_topics}
             groups = await compare_groups(clusters.source, clusters.admin, migration, names)
         now = datetime.now(UTC).isoformat(timespec="seconds")

@@ -29,11 +29,12 @@ async def copy_stranded(clusters: Clusters, found: Divergence, tell: Callable[[s
         SourceError, ClientError: One of the clusters does not respond.
     """
     tp, done = found.tp, found.stranded.start
-    first = max(done, (await list_offsets(clusters.source, [tp], EARLIEST))[tp])
+    earliest = (await list_offsets(clusters.source, [tp], EARLIEST))[tp]
+    first = max(done, earliest)
     if first > done:
         tell(f"{tp}: Kafka has already deleted offsets {done} to {first - 1}")
         await _append(clusters, found, [], range(done, first))
-    newest_ms = await _read_key_times(clusters, found)
+    newest_ms = await _read_key_times(clusters, found, range(max(found.start, earliest), first))
     offsets, done, copied, skipped = range(first, found.stranded.stop), first, 0, 0
     async for records, reached in read_source(clusters, tp, offsets, found.producer_id):
         kept = [each for each in records if each.timestamp_ms >= newest_ms.get(each.key, -1)]
@@ -45,14 +46,24 @@ async def copy_stranded(clusters: Clusters, found: Divergence, tell: Callable[[s
     return first == found.stranded.start
 
 
-async def _read_key_times(clusters: Clusters, found: Divergence) -> dict[bytes | None, int]:
-    """Return when each key of a compacted partition was last written since the cutover."""
+async def _read_key_times(
+    clusters: Clusters, found: Divergence, copied: range
+) -> dict[bytes | None, int]:
+    """Return when each key of a compacted partition was last written since the cutover.
+
+    Records from Kafka's ``copied`` offsets do not count: its later records replace them.
+    """
     tp = found.tp
     if "compact" not in (await clusters.admin.describe_topic(tp.topic)).config["cleanup_policy"]:
         return {}
     log = await clusters.importer.position(tp)
     offsets = range(max(found.cut, log.log_start_offset), log.next_offset)
-    return {each.key: each.timestamp_ms async for each in read_target(clusters, tp, offsets)}
+    times = {each.key: each.timestamp_ms async for each in read_target(clusters, tp, offsets)}
+    async for records, _ in read_source(clusters, tp, copied, found.producer_id):
+        for each in records:
+            if times.get(each.key) == each.timestamp_ms:
+                del times[each.key]
+    return times
 
 
 async def _append(

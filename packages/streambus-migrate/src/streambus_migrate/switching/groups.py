@@ -63,8 +63,11 @@ async def compare_offsets(
     destination: Mapping[tuple[str, int], int],
     *,
     is_active: bool,
+    may_replay: bool = True,
 ) -> OffsetChanges:
     """Apply `should_copy_offset` to a group; ``is_active`` if it has members at the destination.
+
+    Without ``may_replay``, the group has not switched, so a rewind at the destination is undone.
 
     Raises:
         ClientError: The target does not respond.
@@ -78,7 +81,8 @@ async def compare_offsets(
     for tp, offset in sorted(origin.items()):
         key = f"offset/{partition_key(ids[tp[0]], tp[1])}#{group}"
         last_copied = clusters.checkpoints.get(key)
-        if should_copy_offset(offset, destination.get(tp), last_copied):
+        is_behind = not may_replay and offset > destination.get(tp, -1)
+        if is_behind or should_copy_offset(offset, destination.get(tp), last_copied):
             changes.updates[tp] = changes.copied[key] = offset
         elif destination[tp] == offset != last_copied:
             changes.copied[key] = offset
@@ -122,8 +126,10 @@ async def move_group(
         SourceError, ClientError: One of the clusters does not respond.
     """
     on_source = {tp: offset for tp, (offset, _) in commits.items()}
+    has_switched = False
     for topic in plan.select_topics([*{name for name, _ in commits}]) if commits else ():
         if await fetch_migration_state(clusters.admin, plan, topic) is MigrationState.SWITCHED:
+            has_switched = True
             for diverged in await find_divergences(clusters, topic):
                 if diverged.tp in on_source:  # later offsets hold other records on the target
                     on_source[diverged.tp] = min(on_source[diverged.tp], diverged.start)
@@ -142,7 +148,14 @@ async def move_group(
     }
     waiting = [tp for tp, offset in on_source.items() if offset > ends[tp]]
     ready = {tp: offset for tp, offset in on_source.items() if dry_run or offset <= ends[tp]}
-    changes = await compare_offsets(clusters, group, ready, on_target, is_active=has_members)
+    changes = await compare_offsets(
+        clusters,
+        group,
+        ready,
+        on_target,
+        is_active=has_members,
+        may_replay=has_switched or has_members,
+    )
     if has_members and (changes.updates or waiting):
         is_rewound = any(offset < on_target.get(tp, 0) for tp, offset in changes.updates.items())
         return {"group": group, "outcome": REWOUND if is_rewound else BEHIND, "partitions": 0}
