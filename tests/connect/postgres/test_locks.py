@@ -117,11 +117,13 @@ def test_copied_rows_include_the_changes_that_have_overtaken_them(shop):
         slow.execute("select pg_current_xact_id()")  # rules out a newer snapshot
         shop.sql("insert into box values (1, 'mail', 'k', 'hello')")
         shop.sql("update t set n = 1 where id = 2", "delete from t where id = 3")
-        shop.sql("update t set id = 0 where id = 4", "insert into t values (3)")
+        shop.sql("update t set id = 0 where id = 4", "insert into t values (3), (4)")
+        shop.sql("update t set n = 2 where id = 0", "update t set v = 'other' where id = 4")
         event, *records = shop.drain()
     assert event.topic == "outbox.event.mail"
-    assert operations(records) == ["u2", "d3", "d4", "c0", "c3", "r2", "r5"]
-    *_, change, copied, _ = events(records)
+    assert " ".join(operations(records)) == "u2 d3 d4 c0 c3 c4 u0 u4 r2 r0 r5"
+    *_, change, copied, moved, _ = events(records)
+    assert moved["after"] == first["after"] | {"id": 0, "n": 2}
     assert copied["after"] == first["after"] | {"id": 2, "n": 1}
     assert copied["source"]["lsn"] > change["source"]["lsn"]
 

@@ -12,6 +12,7 @@ if TYPE_CHECKING:
 BYTES_MAX = 64 * 1024 * 1024
 _CHANGE_BYTES, _VALUE_BYTES = 300, 80
 """Roughly what Python needs besides the texts."""
+_Key = tuple[str | None, ...]
 
 
 class OutdatedError(Exception):
@@ -33,9 +34,10 @@ class Overlay:
 
     def __init__(self, names: list[str], key: list[str]) -> None:
         self._names, self.key, self._indexes = names, key, [names.index(each) for each in key]
-        self._updated: dict[tuple[str | None, ...], dict[str, str | None]] = {}
-        self._deleted: set[tuple[str | None, ...]] = set()
-        self._unknown: set[tuple[str | None, ...]] = set()
+        self._updated: dict[_Key, dict[str, str | None]] = {}  # by the key in the snapshot
+        self._deleted: set[_Key] = set()
+        self._unknown: set[_Key] = set()
+        self._origins: dict[_Key, _Key | None] = {}  # that key of moved rows; None after a row left
         self.deferred: list[tuple[TableFormat, Change, bytes]] = []
         self.size_bytes = 0
         self.is_full = False
@@ -54,12 +56,19 @@ class Overlay:
         old, sent = form.texts(change.old or change.new or []), form.texts(change.new or [])
         key = tuple(map(old.get, self.key))
         new = {name: text for name, text in sent.items() if text is not UNCHANGED}
-        if not sent or key != tuple(map((old | new).get, self.key)):
-            self._deleted.add(key)
+        origin, new_key = self._origins.get(key, key), tuple(map((old | new).get, self.key))
+        if not sent:
+            self._origins[key] = None
+        elif new_key != key:  # the row is still copied, because its change lacks TOAST values
+            self._origins |= {key: None, new_key: origin}
+        if origin is None:
+            return
+        if not sent:
+            self._deleted.add(origin)
         elif all(each in sent for each in self._names):
-            self._updated.setdefault(key, {}).update(new)
+            self._updated.setdefault(origin, {}).update(new)
         else:  # the stream lacks a generated or newly withheld column
-            self._unknown.add(key)
+            self._unknown.add(origin)
 
     def current(self, row: Row) -> Row | None:
         """A row of the snapshot as it is now; None if it was deleted. Raises `OutdatedError`."""
