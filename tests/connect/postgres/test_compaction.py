@@ -5,7 +5,7 @@ import shutil
 import pytest
 
 from streambus_client import RecordColumns
-from streambus_connect._runtime.compaction import first_gap, has_gap
+from streambus_connect._runtime.compaction import first_gap, has_gap, has_removal
 from tests.connect.postgres.driver import LARGE
 from tests.support.waiting import wait_until
 
@@ -126,3 +126,11 @@ def test_commit_marker_is_no_gap(times, has_commits, expected):
     values = [None if times[x] == "t" else f'"ts_ns":{times[x]}'.encode() for x in offsets]
     batch = RecordColumns("t", 0, offsets, offsets, values, values, None)
     assert has_gap(batch, 0, b"1", has_commits=has_commits) == expected
+
+
+@pytest.mark.parametrize(
+    ("times", "expected"), [("11-22-3", False), ("x-x", False), ("1-1", True), ("1--2", True)]
+)
+def test_removal_shows_before_a_compaction_has_ended(times, expected):
+    offsets = [offset for offset, each in enumerate(times) if each != "-"]
+    assert has_removal(offsets, [times[x].encode() for x in offsets]) == expected

@@ -3,6 +3,7 @@
 import json
 import re
 import shutil
+from contextlib import suppress
 
 import pytest
 
@@ -114,15 +115,18 @@ def test_row_without_its_toast_value_is_reported_until_it_arrives(pipeline, requ
         assert bool(run(pipeline, file, 1)) == is_stale
 
 
-def test_commit_marker_of_an_unknown_source_is_no_compacted_value(pipeline, target, sql):
+def test_commit_marker_or_aborted_transaction_is_no_compacted_value(pipeline, target, sql):
     config = {"cleanup_policy": "compact", "min_compaction_lag_ms": 3_600_000}
     pipeline.admin.create_topic("t", partitions=1, config=config)
-    for op, big in (("c", "x"), ("u", TOAST)):
+    for op, big in (("c", "x"), ("u", TOAST), ("u", "aborted"), ("u", TOAST)):
         value = json.dumps({"op": op, "after": {"id": 1, "big": big}}).encode()
-        with pipeline.producer.transaction() as transaction:
+        with suppress(InterruptedError), pipeline.producer.transaction() as transaction:
             transaction.send("t", value, key=b'{"id":1}')
-    assert [each.offset for each in pipeline.records("t", 2)] == [0, 2]
-    assert (run(pipeline, sql, 2), target.rows()) == ((), [(1, "x")])
+            if big == "aborted":
+                transaction._client._flush(None)
+                raise InterruptedError
+    assert [each.offset for each in pipeline.records("t", 3)] == [0, 2, 6]
+    assert (run(pipeline, sql, 3), target.rows()) == ((), [(1, "x")])
 
 
 def test_single_record_that_compaction_has_removed_is_reported(pipeline, sql):

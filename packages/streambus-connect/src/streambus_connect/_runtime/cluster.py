@@ -46,12 +46,12 @@ class Cluster:
         """Open a consumer that starts at the earliest offset."""
         return Consumer(self.brokers, topics or None, start="earliest", **self._shared(), **options)
 
-    def read(self, ranges: dict[TopicPartition, range]) -> Iterator[RecordColumns]:
-        """Read the committed records in ranges of offsets, waiting for open transactions."""
+    def read(self, ranges: dict[TopicPartition, range], **options: Any) -> Iterator[RecordColumns]:
+        """Read ranges of offsets: by default their committed records, once transactions end."""
         ranges = {where: offsets for where, offsets in ranges.items() if offsets}
         if not ranges:
             return
-        with self.consumer(out_of_range="earliest", prefetch_bytes_max=0) as consumer:
+        with self.consumer(out_of_range="earliest", prefetch_bytes_max=0, **options) as consumer:
             consumer.assign(ranges)
             for where, offsets in ranges.items():
                 consumer.seek(*where, offsets.start)

@@ -2,9 +2,9 @@
 
 An update that omits an unchanged value replaces the record that had the value. Compaction leaves a
 gap in the offsets, and the replacing record lies between that gap and the partition's present end.
-An aborted transaction looks the same. A commit marker does not: it takes one offset, between
-records that the source has read at different times. Beyond the compacted part of a partition, every
-gap of one offset counts as a commit marker.
+A commit marker differs from such a gap: it takes one offset, between records that the source has
+read at different times. An aborted transaction differs until it is compacted, because the log still
+has its records.
 
 A gap can have held the last tombstone of a key only below the offset up to which the leader has let
 tombstones expire. Compaction keeps the last batch, so records follow each gap.
@@ -29,6 +29,7 @@ if TYPE_CHECKING:
 
     from streambus_client import Admin, RecordColumns
     from streambus_connect._runtime.coverage import Coverage
+    from streambus_connect._runtime.task import Task
 
 
 def is_compacted(admin: Admin, topic: str) -> bool | None:
@@ -57,6 +58,14 @@ def has_gap(batch: RecordColumns, expected: int, read_time: bytes, *, has_commit
     return False
 
 
+def has_removal(offsets: Sequence[int], read_times: Sequence[bytes]) -> bool:
+    """Whether no single marker explains a gap between records, including aborted ones. Pure."""
+    return any(
+        offset - last > 2 or (offset - last == 2 and before == after and after.isdigit())
+        for (last, before), (offset, after) in pairwise(zip(offsets, read_times, strict=True))
+    )
+
+
 def first_gap(batch: RecordColumns, expected: int, start: int, size_min: int) -> int | None:
     """The first offset from ``start`` on that lies in a gap of at least some size. Pure."""
     if batch.offsets[-1] + 1 - expected - batch.record_count < size_min:
@@ -68,9 +77,9 @@ def first_gap(batch: RecordColumns, expected: int, start: int, size_min: int) ->
 class CompactionCheck:
     """Reports a topic as stale before the records after a harmful gap are written."""
 
-    def __init__(self, admin: Admin, coverage: Coverage, *, deletes: bool) -> None:
-        self._deletes = deletes
-        self._admin, self._coverage, self._reader = admin, coverage, RowReader(admin)
+    def __init__(self, task: Task, coverage: Coverage, *, deletes: bool) -> None:
+        self._deletes, self._cluster = deletes, task.cluster
+        self._admin, self._coverage, self._reader = task.admin, coverage, RowReader(task.admin)
         self._last: dict[TopicPartition, tuple[int, bytes]] = {}  # the next offset, and the time
 
     def add(self, batch: RecordColumns, expected: int, *, has_commits: bool) -> None:
@@ -91,7 +100,7 @@ class CompactionCheck:
             self._coverage.store({where: replace(entry, missed="tombstones")})
             return
         is_incomplete = has_gap(batch, expected, read_time, has_commits=has_commits)
-        if is_incomplete and self._may_be_compaction(batch, expected):
+        if is_incomplete and self._may_be_compaction(batch, expected, read_time):
             if (offsets := available_offsets(self._admin, batch.topic)[where]) is None:
                 raise OutageError(f"{where} is unavailable")
             entry = replace(entry, compacted_until=offsets.stop)
@@ -99,13 +108,22 @@ class CompactionCheck:
             entry = replace(entry, missed="compacted")
         self._coverage.store({where: entry})
 
-    def _may_be_compaction(self, batch: RecordColumns, expected: int) -> bool:
-        """Wider gaps always count, since a running compaction has not reported its range yet."""
+    def _may_be_compaction(self, batch: RecordColumns, expected: int, read_time: bytes) -> bool:
+        """A running compaction has not reported its range yet, and a 0.8.0 broker never does."""
+
+        def shows_removal(batches: list[RecordColumns]) -> bool:
+            offsets = [expected - 1, *(x for each in batches for x in each.offsets)]
+            times = [read_time, *(_read_time([x]) for each in batches for x in each.values)]
+            return offsets[-1] < batch.offsets[-1] or has_removal(offsets, times)
+
         where = TopicPartition(batch.topic, batch.partition)
-        return bool(is_compacted(self._admin, batch.topic)) and (
-            first_gap(batch, expected, 0, 2) is not None
-            or (first_gap(batch, expected, 0, 1) or 0)
-            < self._admin.compaction_offsets([where])[where]
+        if not is_compacted(self._admin, batch.topic):
+            return False
+        if (first_gap(batch, expected, 0, 1) or 0) < self._admin.compaction_offsets([where])[where]:
+            return True
+        ranges = {where: range(expected, batch.offsets[-1] + 1)}
+        return shows_removal([batch]) and shows_removal(
+            list(self._cluster.read(ranges, isolation="uncommitted"))
         )
 
     def _may_omit_values(self, batch: RecordColumns) -> bool:

@@ -60,7 +60,7 @@ class TableAttempt(OrderedAttempt):
     ) -> None:
         super().__init__(task, options, sink, producer)
         self._markers = MarkerReader(task)
-        self._compaction = CompactionCheck(task.admin, self._coverage, deletes=sink.is_copy)
+        self._compaction = CompactionCheck(task, self._coverage, deletes=sink.is_copy)
         self._reviewed: dict[str, list[Marker]] = {}
         self._resume_at: dict[str, float] = {}  # of the paused topics
         self._retry_s: dict[str, float] = {}
