@@ -7,6 +7,7 @@ from streambus_connect._postgres import reader, slot
 from streambus_connect._postgres.connection import Connection
 from streambus_connect._postgres.settings import PostgresSettings
 from tests.connect.postgres.driver import TABLE, events, ids
+from tests.support.waiting import wait_until
 
 PARTITIONED = """
     create type mood as enum ('sad'); create domain feeling as mood;
@@ -14,6 +15,21 @@ PARTITIONED = """
     create table p partition of t for values from (0) to (2); create table q partition of t default;
     insert into t select n, 'a', '{sad}' from generate_series(1, 3) n
 """
+
+
+def last_start(shop):
+    """Finish the pending snapshots, and return the events with which the last one started."""
+    starts = []
+
+    def is_done():
+        shop.read()
+        if (found := shop.source.snapshot_events()).started:
+            starts.append(found)
+        return not shop.position["pending"]
+
+    wait_until(is_done, timeout_s=60, pause_s=0)
+    assert starts
+    return starts[-1]
 
 
 def assert_replays(shop, records):
@@ -121,23 +137,68 @@ def test_vacuum_full_does_not_hide_a_migration(shop, change):
     assert_replays(shop, records + shop.open().drain())
 
 
-def test_position_of_0_8_0_stays_healthy_only_while_it_lacks_nothing_but_defaults(shop):
+def test_position_of_0_8_0_leaves_migrations_to_the_destinations_and_stays_healthy(shop):
+    def errors(**settings):
+        shop.open(**settings).drain()
+        return [(x.reason, x.is_error) for x in shop.context.tables]
+
     shop.sql(PARTITIONED)
     shop.open().drain()
     shop.forget_extension()
     shop.open().drain()
-    for change, is_error in (
-        ("add d int default 5", False),
-        ("add e int default 5", False),
-        ("add s serial", True),
-        ("add f int default 5", True),
+    for change in (
+        "add d int default 5",
+        "rename v to w",
+        "alter d type int8",
+        "drop d, add e int",
     ):
         shop.sql(f"alter table t {change}")
         assert shop.open().drain() == []
-        assert [(x.reason, x.is_error) for x in shop.context.tables] == [("alter", is_error)]
+        assert [(x.reason, x.is_error) for x in shop.context.tables] == [("alter", False)]
+    assert errors(snapshot_on_change=False) == [("alter", True)]
     shop.open(snapshot_on_change=True).source.has_markers = True
     assert_replays(shop, shop.drain())
     assert not shop.states()
+
+    shop.sql("alter table t add f int; update t set f = 1; alter table t rename f to g")
+    assert errors(snapshot_on_change=None) == [("alter", False)]
+    shop.sql("create schema old; alter table t detach partition p; alter table p set schema old")
+    assert errors() == [("alter", False)]
+    shop.sql("alter table t attach partition old.p for values from (0) to (2)")
+    assert errors() == [("alter", True)]
+
+
+@pytest.mark.parametrize(("then", "expected"), [("add e int default 6", 1), ("rename v to w", 0)])
+def test_copy_that_only_fills_defaults_is_marked_so_after_a_restart(shop, then, expected):
+    shop.sql(TABLE, "insert into t values (1)")
+    shop.open().drain()
+    with shop.connect() as slow:
+        slow.execute("select pg_current_xact_id()")  # delays the snapshot
+        for change in ("add d int default 5", then):
+            shop.sql(f"alter table t {change}")
+            assert (shop.open().read(), shop.position["pending"]) == ([], ["public.t"])
+    shop.open().source.has_markers = True
+    assert len(last_start(shop).backfills) == expected
+
+
+@pytest.mark.parametrize("copied", [1, 3], ids=["before its turn", "during its copy"])
+def test_automatic_snapshot_keeps_a_partition_that_is_dropped_meanwhile(shop, monkeypatch, copied):
+    monkeypatch.setattr(reader, "RECONCILE_S", 600)
+    shop.sql(PARTITIONED, "create table a (id int primary key); insert into a values (1), (2)")
+    shop.open().drain()
+    shop.sql("alter table a add d int default 5; alter table t add d int default 5")
+    shop.open().source.has_markers = True
+    shop.take(copied)
+    shop.sql("drop table q")
+    assert last_start(shop).kept == {"shop.public.t"}
+
+
+def test_vacuum_full_of_a_partition_that_deletes_have_emptied_copies_nothing(shop):
+    shop.sql(PARTITIONED, "delete from p")
+    wait_until(lambda: shop.sql("select pg_stat_get_tuples_deleted('p'::regclass)") == [(1,)])
+    shop.open().drain()
+    shop.sql("vacuum full t")
+    assert (shop.open().drain(), shop.states()) == ([], [])
 
 
 @pytest.mark.parametrize(

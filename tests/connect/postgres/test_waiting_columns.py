@@ -36,6 +36,17 @@ def last_row(records):
     return events(records)[-1]["after"]
 
 
+def test_decision_fills_a_column_although_a_position_of_0_8_0_copies_nothing_else(shop):
+    shop.open().drain()
+    shop.forget_extension()
+    shop.open(withhold_new_columns=True).drain()
+    shop.sql("alter table users add is_new bool default true, add phone text default '1'")
+    assert (shop.open().drain(), waiting(shop)) == ([], ["users.phone"])
+    [remedy] = [each.remedy for each in shop.context.tables if each.is_error]
+    row = last_row(shop.open(columns=entries(remedy)).drain())
+    assert (row["is_new"], row["phone"], shop.states()) == (True, "1", [])
+
+
 @pytest.mark.parametrize(
     ("release", "withheld", "said"),
     [

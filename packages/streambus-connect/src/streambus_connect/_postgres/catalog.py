@@ -78,7 +78,8 @@ _LOCKED = """
 _UNUSED = """
     SET LOCAL lock_timeout = '1s';
     SELECT reltuples FROM pg_class
-    WHERE oid = {} AND pg_stat_get_tuples_inserted(oid) = 0 AND NOT EXISTS (SELECT FROM {})
+    WHERE oid = {} AND pg_stat_get_tuples_inserted(oid) = pg_stat_get_tuples_deleted(oid)
+        AND NOT EXISTS (SELECT FROM {})
 """
 _OLDER_ROWS = """
     SET LOCAL lock_timeout = '1s';
@@ -218,7 +219,7 @@ def read_filter(connection: Connection, entry: int | None) -> str:
 
 
 def is_unused(connection: Connection, oid: int, table: str, *, is_vacuumed: bool = False) -> bool:
-    """Whether a table is empty, and its statistics know of no insert. TRUNCATE undoes a vacuum."""
+    """Whether a table is empty, and has had a delete for each insert. TRUNCATE undoes a vacuum."""
     try:
         found = connection.execute(_UNUSED.format(oid, table))
     except OutageError:  # a partition may be locked, and has privileges of its own

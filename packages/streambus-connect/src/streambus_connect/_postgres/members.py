@@ -86,11 +86,14 @@ class Members:
         self._settings, self._context, self._connection = settings, context, connection
         self._publication, self._position = publication, position
         self._choices = settings.choices(position.defaults)
+        # As in 0.8.0, the operator applies each migration to the destinations.
+        self._leaves_migrations = (
+            settings.snapshot_on_change is None and not self._choices.snapshot_on_change
+        )
         self._dropped: set[Place] = set()
         self._dropped_lsn = 0
         self._compared: object = None
         self.can_replace = False
-        self.backfills: set[str] = set()  # the pending tables that only lack new columns' defaults
         self.paused: dict[str, TableState] = {}
         self.failures: dict[str, _Failure] = {}
         self.truncations: dict[int, int] = {}
@@ -117,7 +120,6 @@ class Members:
         position.tables = known | {each.name: each.member() for each in added}
         self.paused |= {x.name: _locked(x.name) for x in ready if x.name not in position.tables}
         position.pending = [each for each in position.pending if each in known]
-        self.backfills.intersection_update(position.pending)
         if position.suspended and position.suspended.table not in known:
             position.suspended = None
         if position.cursor and position.cursor.table not in known:
@@ -170,17 +172,17 @@ class Members:
         """Whether the backoff after a table's failed copy has ended."""
         return name not in self.failures or time.monotonic() >= self.failures[name].retry_at
 
-    def miss(self, name: str, event: Missed) -> None:
+    def miss(self, name: str, event: Missed, *, is_migration: bool = False) -> None:
         """Record an event of the stream, unless a copy that has not begun will include it."""
         position = self._position
         begun = [each.table for each in (position.cursor, position.suspended) if each]
         is_included = self.can_replace or event != "truncate"
-        self.backfills.discard(name)
         is_due = name in position.pending and name not in begun and is_included
         if member := position.tables.get(name):
+            member.is_backfill = False
             keeps_rows = member.keeps_rows or (member.is_recopied and event == "emptied")
             if keeps_rows or not is_due:
-                member.miss(event)
+                member.miss(event, is_migration=is_migration)
 
     def _examine(self, known: dict[str, Member]) -> list[Table]:
         """Pause tables or warn about their problems. Return the new tables that are ready."""
@@ -262,7 +264,11 @@ class Members:
     def _on_drift(self, table: Table, member: Member, drift: Drift) -> None:
         settings, position, name = self._settings, self._position, table.name
         if drift.has_lost_partition:
+            would_remove = member.is_recopied and name in position.pending and not member.keeps_rows
             member.miss("detach")
+            if would_remove and table.layout.key:  # only a new start tells sinks to keep its rows
+                self._copy_again(name, member)
+                member = position.tables[name]
         if drift.has_emptied_partition and not self._was_truncated_whole(table):
             member.miss("partition")
         if drift.has_new_keys:
@@ -270,19 +276,19 @@ class Members:
         if not drift.has_new_values:
             member.uncopied += drift.added
             return
-        is_repairable = member.missed in (None, "emptied", "detach")
-        is_wanted = settings.snapshot and self._choices.snapshot_on_change and is_repairable
-        if name in position.pending or (is_wanted and table.layout.key and self._can_copy(table)):
-            is_sound = not member.missed and (
-                name in self.backfills or name not in position.pending
-            )
-            self._copy_again(name, replace(member))
-            if is_sound and drift.has_only_defaults:
-                self.backfills.add(name)
+        # The operator's decision to publish a waiting column requests its values.
+        is_settled = any(self._publication.exclusions.waits(table.oid, x) for x in drift.added)
+        is_requested = self._leaves_migrations and is_settled
+        after = member.without_missed() if is_requested and member.is_only_migrated else member
+        is_wanted = settings.snapshot and (self._choices.snapshot_on_change or is_requested)
+        is_pending = name in position.pending
+        if is_pending or (
+            is_wanted and after.is_sound and table.layout.key and self._can_copy(table)
+        ):
+            had_all_rows = not member.missed and (member.is_backfill or not is_pending)
+            self._copy_again(name, after, is_backfill=had_all_rows and drift.has_only_defaults)
         else:
-            was_sound = member.lacks_defaults or is_repairable
-            member.miss("alter")
-            member.lacks_defaults = was_sound and drift.has_only_defaults
+            member.miss("alter", is_migration=not is_settled)
 
     def _repair(self) -> None:
         settings = self._settings
@@ -305,8 +311,8 @@ class Members:
         withheld = self._publication.exclusions.unsettled(table)
         return any(has_had(member.shape, [name]) for _, name in withheld)
 
-    def _copy_again(self, name: str, member: Member) -> None:
-        position = self._position
+    def _copy_again(self, name: str, member: Member, *, is_backfill: bool = False) -> None:
+        position, member = self._position, replace(member, is_backfill=is_backfill, uncopied=())
         if name not in position.pending:
             self._context.warn(f"{name} is copied again, because its definition has changed")
             position.pending.append(name)
@@ -314,8 +320,6 @@ class Members:
         for cursor in (position.cursor, position.suspended):
             if cursor and cursor.table == name:
                 cursor.order = ""  # which no key has, so the copy starts over
-        self.backfills.discard(name)
-        member.uncopied = ()
         position.tables[name] = member  # a new object ends a round whose snapshot may be older
 
     def _forget_dropped(self) -> None:
@@ -328,9 +332,6 @@ class Members:
 
     def states(self) -> Iterator[TableState]:
         """The stale tables, and those of which the source withholds more than the settings say."""
-        is_undecided = (
-            self._settings.snapshot_on_change is None and not self._choices.snapshot_on_change
-        )
         for name, member in self._position.tables.items():
             table, reason = self._publication.tables.get(name), member.missed
             if table and reason and self._settings.is_outbox(name) == (reason == "events"):
@@ -340,9 +341,9 @@ class Members:
                 remedy = " ".join([*filter(None, steps), snapshot_remedy(self._context, [name])])
                 # Detaching is the usual way to expire rows that a lake keeps.
                 is_error = reason not in ("detach", "emptied")
-                if reason == "alter" and is_undecided:
+                if reason == "alter" and self._leaves_migrations:
                     remedy += "; snapshot_on_change = true does that after each such migration"
-                    is_error = not member.lacks_defaults  # 0.8.0 left those to each destination
+                    is_error = not member.is_only_migrated
                 code = "truncate" if reason == "emptied" else reason
                 yield TableState(name, "stale", code, problem.format(name), remedy, is_error)
         for each in self._publication.outermost:

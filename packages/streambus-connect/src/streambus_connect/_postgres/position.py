@@ -88,7 +88,8 @@ class Member(Struct, omit_defaults=True):
             snapshot removes those.
         is_presumed: Whether ``keeps_rows`` is set only because its earlier history is unknown.
         is_recopied: Whether its latest snapshot was scheduled without a request.
-        lacks_defaults: Whether it is stale only because of new columns with constant defaults.
+        is_backfill: Whether its latest snapshot only fills new columns with their defaults.
+        is_only_migrated: Whether sinks lack nothing but the effects of migrations on its columns.
         horizon: While it is paused, the position's ``horizon`` at the time of its shape.
         empty: The OIDs of its partitions whose statistics showed no row at the time of its shape.
         shape: Its packed `Shape` at the last look at the catalog.
@@ -104,23 +105,30 @@ class Member(Struct, omit_defaults=True):
     keeps_rows: bool = False
     is_presumed: bool = False
     is_recopied: bool = False
-    lacks_defaults: bool = False
+    is_backfill: bool = False
+    is_only_migrated: bool = False
     horizon: int | None = None
     empty: tuple[int, ...] = ()
     shape: str | None = None
     uncopied: tuple[int, ...] = ()
 
-    def miss(self, event: Missed) -> None:
+    @property
+    def is_sound(self) -> bool:
+        """Whether its records add up to the table, apart from rows that sinks may keep."""
+        return self.missed in (None, "emptied", "detach")
+
+    def miss(self, event: Missed, *, is_migration: bool = False) -> None:
         """Record an event, unless a more serious one is recorded."""
+        if event not in ("emptied", "detach"):
+            self.is_only_migrated = is_migration and (self.is_only_migrated or self.is_sound)
         self.missed = min(event, self.missed or event, key=get_args(Missed).index)
         self.basic_missed = _basic(self.missed)
-        self.lacks_defaults = False
         if event in ("truncate", "emptied", "detach"):
             self.keeps_rows, self.is_presumed = True, False
 
     def without_missed(self) -> Member:
         """A copy that is no longer stale."""
-        return replace(self, missed=None, basic_missed=None, lacks_defaults=False)
+        return replace(self, missed=None, basic_missed=None, is_only_migrated=False)
 
     def continues(self, earlier: Member) -> bool:
         """Whether this is the same table, published without interruption."""
@@ -364,7 +372,7 @@ def with_extension(position: Json, extension: Json) -> Json:
     kept = [x for x, y in extension["tables"].items() if tables.get(x, {}).get("oid") == y["oid"]]
     for name in kept:
         members = ["shape", "keeps_rows", "is_presumed"]
-        members += ["stale", "lacks_defaults"] * ("missed" in tables[name])
+        members += ["stale", "is_only_migrated"] * ("missed" in tables[name])
         tables[name] = tables[name] | {
             x: y for x, y in extension["tables"][name].items() if x in members
         }

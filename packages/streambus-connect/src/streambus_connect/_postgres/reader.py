@@ -170,7 +170,11 @@ class Reader:
             self._defined,
             truncated,
             presumed,
-            {self._publication.topic(x) for x in batch.started & self.members.backfills},
+            {
+                self._publication.topic(x)
+                for x in batch.started & members.keys()
+                if members[x].is_backfill
+            },
         )
 
     def _reconcile(self) -> None:
@@ -527,7 +531,7 @@ class Reader:
             self._reconcile_at = -math.inf
             return None
         if self._has_unseen_name(name, relation, hidden):
-            self.members.miss(name, "alter")
+            self.members.miss(name, "alter", is_migration=True)
             self._reconcile_at = -math.inf
         database, topic = connection.database, self._publication.topic(name)
         form = TableFormat(settings, context, database, topic, relation, definition, types, hidden)

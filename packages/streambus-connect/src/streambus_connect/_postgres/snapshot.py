@@ -56,7 +56,7 @@ LARGE_ROWS = 50_000
 _ROWS = "SELECT oid, greatest(reltuples, 0)::int8 AS rows FROM pg_class WHERE oid = ANY ({}::oid[])"
 _WAITING = "SELECT pg_current_wal_flush_lsn() - '0/0', cardinality(pg_blocking_pids({}))"
 _STORAGE = """
-    SELECT {1}::regclass = {0}::oid
+    SELECT {1}::regclass = {0}::oid AND array_agg(oid) @> {2}::oid[]
         AND bool_and(relfilenode = coalesce(pg_relation_filenode(oid), 0)),
         sum(reltuples::int8) FILTER (WHERE relkind = 'r' AND reltuples >= 0)
     FROM pg_class WHERE oid = ANY (ARRAY(SELECT relid::oid FROM pg_partition_tree({0})) || {0}::oid)
@@ -265,10 +265,11 @@ class Round:
         return not is_same or table.oid in self._changed
 
     def _lock(self, table: Table) -> int | None:
-        """Return the estimated rows. A table rewritten after the snapshot would appear empty."""
+        """Return the estimated rows. The snapshot lacks those of a part since rewritten or lost."""
         self._connection.execute(f"SELECT FROM {table.sql} LIMIT 0")
         names = quote(str(table.oid)), quote(identifier(table.schema, table.table))
-        is_same, estimate = self._connection.execute(_STORAGE.format(*names))
+        partitions = quote([each.oid for each in table.partitions])
+        is_same, estimate = self._connection.execute(_STORAGE.format(*names, partitions))
         if is_same != "t":
             raise OutdatedError("it is rewritten after each snapshot")
         # The snapshot shows the former names of columns, but a query uses the present ones.

@@ -288,7 +288,8 @@ class PostgresSource(TableSource):
                     now.shape = member.shape if now.oid == member.oid else None
                     now.keeps_rows = member.keeps_rows or now.oid != member.oid
                     now.is_presumed = member.is_presumed and now.oid == member.oid
-                    now.horizon = member.horizon
+                    now.horizon, now.empty = member.horizon, member.empty
+                    now.is_recopied = member.is_recopied
                     start.tables[name] = now
                     continue
             del start.tables[name]
