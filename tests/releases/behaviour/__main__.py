@@ -20,7 +20,7 @@ def main():
     parser.add_argument(
         "--slice",
         action="store_true",
-        help="only the READMEs' examples, and the tests that were edited since the release",
+        help="only the READMEs' examples, and the tests that were edited or removed since",
     )
     options, arguments = parser.parse_known_args()
     with tempfile.TemporaryDirectory(prefix="streambus-release-") as name:

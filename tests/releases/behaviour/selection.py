@@ -27,7 +27,7 @@ class Surface:
 
     def hides(self, path):
         """Whether a dotted name is internal. A public class is public in its own module too."""
-        return (
+        return path.startswith("tests.support.seeded_bugs") or (
             path.startswith("streambus_")
             and not path.startswith(_PUBLIC_PACKAGES)
             and path not in self._modules
@@ -36,6 +36,8 @@ class Surface:
 
     def is_internal(self, node):
         match node:
+            case ast.FunctionDef(name):  # seeded bugs are edits of the release's source
+                return bool(re.search(r"_bugs?_", name))
             case ast.Import(names):
                 return any(self.hides(each.name) for each in names)
             case ast.ImportFrom(module, names):
@@ -110,9 +112,9 @@ class Module:
         return {ast.dump(each) for each in self._reached_from(self.tests[test])}
 
     def tests_edited_in(self, other):
-        """The tests that differ in another version, or reach a definition that does."""
+        """The tests that another version lacks or changes, also through a shared definition."""
         shared = self.tests.keys() & other.tests.keys()
-        return {each for each in shared if self._code_of(each) != other._code_of(each)}
+        return self.tests.keys() - {x for x in shared if self._code_of(x) == other._code_of(x)}
 
     def tolerant_source(self, surface):
         """The source, changed so that a removed internal name fails only the tests that use it."""

@@ -44,7 +44,8 @@ def test_exactly_the_listed_tests_may_fail(tmp_path, monkeypatch, expected, stat
     assert suite.run(tmp_path, tests, dict.fromkeys(expected, "a wrong name"), []) == status
 
 
-def test_slice_has_the_tests_that_reach_an_edit(tmp_path):
-    today = tree(tmp_path / "today", RELEASED.replace("return str", "return repr"))
+@pytest.mark.parametrize("edit", [("return str", "return repr"), ("test_changed", "test_new")])
+def test_slice_has_the_edited_and_the_removed_tests(tmp_path, edit):
+    today = tree(tmp_path / "today", RELEASED.replace(*edit))
     release = tree(tmp_path / "release", RELEASED)
     assert suite.prepare(release, suite.surface_of("0.9.0"), True, today) == [CHANGED]
