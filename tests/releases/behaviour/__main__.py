@@ -30,7 +30,7 @@ def main():
             return 0 if options.slice else 1
         tests = suite.prepare(folder, suite.surface_of(options.release), options.slice)
         expected = suite.expected_failures(options.release)
-        unknown = [each for each in expected if each.partition("[")[0] not in tests]
+        unknown = [each for each in expected if not each.startswith(tuple(tests))]
         if unknown and not options.slice:
             parser.error(f"expected_failures.toml lists tests that are not selected: {unknown}")
         print(f"{len(tests)} public test functions of {options.release}", flush=True)

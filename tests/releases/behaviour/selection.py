@@ -108,13 +108,10 @@ class Module:
         internal = self._internal(surface)
         return {name for name, each in self.tests.items() if each not in internal}
 
-    def _code_of(self, test):
-        return {ast.dump(each) for each in self._reached_from(self.tests[test])}
-
     def tests_edited_in(self, other):
-        """The tests that another version lacks or changes, also through a shared definition."""
-        shared = self.tests.keys() & other.tests.keys()
-        return self.tests.keys() - {x for x in shared if self._code_of(x) == other._code_of(x)}
+        """The tests that another version lacks or changes."""
+        kept = set(map(ast.dump, other.tests.values()))
+        return {name for name, each in self.tests.items() if ast.dump(each) not in kept}
 
     def tolerant_source(self, surface):
         """The source, changed so that a removed internal name fails only the tests that use it."""

@@ -45,8 +45,8 @@ def unpack(commit, folder):
 def prepare(folder, surface, is_slice=False, today=ROOT):
     """Adapt the unpacked tests, and return the IDs of the public ones.
 
-    The slice has the READMEs' examples, and the tests that were edited or removed since the release.
-    Today's suite runs the unchanged ones anyway.
+    The slice has the READMEs' examples, and the tests that were edited or removed since the
+    release. Today's suite runs the unchanged ones anyway.
     """
     tests = []
     for file in sorted((folder / "tests").rglob("*.py")):

@@ -44,7 +44,7 @@ def test_exactly_the_listed_tests_may_fail(tmp_path, monkeypatch, expected, stat
     assert suite.run(tmp_path, tests, dict.fromkeys(expected, "a wrong name"), []) == status
 
 
-@pytest.mark.parametrize("edit", [("return str", "return repr"), ("test_changed", "test_new")])
+@pytest.mark.parametrize("edit", [("former", "later"), ("test_changed", "test_new")])
 def test_slice_has_the_edited_and_the_removed_tests(tmp_path, edit):
     today = tree(tmp_path / "today", RELEASED.replace(*edit))
     release = tree(tmp_path / "release", RELEASED)
