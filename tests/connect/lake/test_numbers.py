@@ -1,4 +1,4 @@
-"""Data frames and sinks agree on the numbers that a type holds, and neither rounds the others."""
+"""Exact data frames and sinks agree on the numbers that a type holds, and round no others."""
 
 from decimal import Decimal
 
@@ -17,9 +17,9 @@ ROUNDED = """1234567890.123456789012 9007199254740993 9007199254740993.0 1e400 -
 
 def frame(*texts):
     values = [b'{"a":[%b]}' % each.encode() for each in texts]
-    rows = parse_many(values, to_array([parse_one(values[0])], {})[1])
+    rows = parse_many(values, to_array([parse_one(values[0])], {}, exact=True)[1], exact=True)
     is_fast = rows is not None
-    rows = rows if is_fast else to_array(list(map(parse_one, values)), {})[0]
+    rows = rows if is_fast else to_array(list(map(parse_one, values)), {}, exact=True)[0]
     return rows.field("a").flatten().to_pylist()
 
 
