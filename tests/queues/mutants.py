@@ -30,7 +30,7 @@ MUTANTS = [
     ),
     Mutant(
         "delay-shortened", "queues.state", "QueueState._delay",
-        "index, due)", "index, due - 50)", "delivered before its due time",
+        "due, sent_ms)", "due - 50, sent_ms)", "delivered before its due time",
     ),
     Mutant(
         "backoff-halved", "queues.state", "QueueState._retry",
