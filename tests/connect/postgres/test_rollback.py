@@ -1,26 +1,16 @@
 """Release 0.8.0 resumes this release's position, and a second upgrade remembers the exclusions."""
 
-import json
-import subprocess
-
 import pytest
 
 from streambus_connect._runtime.checkpoints import stored_position
 from tests.connect.postgres.driver import events
-from tests.releases.archive import FOLDER, ROOT
+from tests.releases.archive import connectors_of
 from tests.support.waiting import wait_until
 
 
 @pytest.fixture
 def former(tmp_path):
-    """An archive with the package `streambus_connect` of 0.8.0."""
-    releases = json.loads((FOLDER / "releases.json").read_text())
-    [commit] = (each["commit"] for each in releases if each["version"] == "0.8.0")
-    path = tmp_path / "former.zip"
-    command = ["git", "archive", "-o", path, f"{commit}:packages/streambus-connect/src"]
-    if subprocess.run(command, cwd=ROOT, capture_output=True).returncode:
-        pytest.skip(f"this clone does not reach back to commit {commit}: fetch its whole history")
-    return path
+    return connectors_of("0.8.0", tmp_path)
 
 
 def test_rollback_and_second_upgrade_repeat_and_reveal_nothing(copies, former, monkeypatch):
