@@ -8,6 +8,7 @@ import pytest
 from streambus_broker.network.scheduler import (
     HEAVY_ROUND_S,
     LIGHT_ROUND_S,
+    SHORT_ROUND_S,
     SHORT_STEP_S,
     TURN_S,
     FairScheduler,
@@ -52,6 +53,13 @@ class Loop:
         work()
         self.scheduler.end()
         return True
+
+    def short_flows(self, count):
+        flows = [Flow() for _ in range(count)]
+        for flow in flows:
+            self.latency_s(flow, 0.0001)
+            self.run(0.0001)
+        return flows
 
     def flood(self, cost_s):
         """Start a flow with an endless backlog."""
@@ -102,21 +110,47 @@ def test_a_flow_skips_its_turns_only_while_nothing_competes(loop):
     assert loop.scheduler.is_contended
 
 
-@pytest.mark.parametrize(("cost_s", "steps"), [(0.0003, 17), (0.05, 1)])
-def test_free_turns_are_bounded_in_an_iteration(loop, cost_s, steps):
-    flow = Flow()
-    assert all(loop.request(flow, cost_s) for _ in range(steps))
-    assert flow.credit_s == Flow().credit_s
-    assert flow.take_used_s() == pytest.approx(steps * cost_s)
-    assert (flow.turn_s < SHORT_STEP_S) == (steps > 1)
-    assert loop.request(Flow(), 0.0001) == (steps == 1)  # a long step may have been a pause
+@pytest.mark.parametrize(("cost_s", "steps"), [(0.000_3, 65), (0.05, 4)])
+def test_short_turns_are_bounded_in_an_iteration(loop, cost_s, steps):
+    flows = loop.short_flows(100)
+    credit_s = flows[0].credit_s
+    at_once = [loop.request(flow, cost_s) for flow in flows]
+    assert at_once.index(False) in range(steps, steps + 3)  # a long step may have been a pause
+    assert not any(at_once[steps + 2 :])
+    assert flows[0].credit_s == credit_s
+    assert flows[0].is_short == (cost_s < SHORT_STEP_S)
 
 
-def test_short_turns_cost_credit_while_another_flow_waits(loop):
-    loop.flood(0.001)
+def test_a_crowd_of_short_flows_waits_for_one_iteration_at_most(loop):
+    flows, served = loop.short_flows(300), []
+    for flow in flows:
+        loop.request(flow, 0.0001, partial(served.append, flow))
+    assert len(served) > 190
+    loop.iterate()
+    assert served == flows
+
+
+def test_a_short_flow_passes_the_queues_but_not_another_short_flow(loop):
+    first, second = loop.short_flows(2)
+    for _ in range(100):
+        loop.request(Flow(), 0.003)
+    assert loop.request(first, 0.0001)
+    assert not loop.request(Flow(), 0.0001)  # its cost is not known yet
+    loop.scheduler.defer(first, bool)
+    assert not loop.request(second, 0.0001)
+
+
+def test_short_flows_do_not_starve_a_heavy_flow(loop):
+    def send(flow):
+        loop.request(flow, 0.0002, partial(loop.call_soon, partial(send, flow)))
+
+    flows, heavy = loop.short_flows(1000), loop.flood(0.001)
     loop.run(0.1)
-    assert loop.request(flow := Flow(), 0.0001)
-    assert flow.credit_s == pytest.approx(Flow().credit_s - 0.0001)
+    heavy.take_used_s()
+    for flow in flows:
+        send(flow)
+    assert loop.run(1) < SHORT_ROUND_S + HEAVY_ROUND_S + 2 * TURN_S
+    assert heavy.used_s > 0.08
 
 
 def test_an_iteration_is_bounded_and_the_backlog_counts_as_saturation(loop):
@@ -235,7 +269,8 @@ def test_a_producer_does_not_pay_for_the_fetch_that_it_wakes(loop):
     assert (producer.used_s, consumer.used_s) == pytest.approx((0.001, 0.003))
 
 
-def test_tasks_take_turns_and_pay_for_their_steps():
+@pytest.mark.parametrize("is_short", [False, True])
+def test_tasks_take_turns_and_pay_for_their_steps(is_short):
     async def main():
         now_s, lengths_s = 1.0, []
         scheduler = FairScheduler(asyncio.get_running_loop(), lambda: now_s, lambda: now_s)
@@ -246,6 +281,7 @@ def test_tasks_take_turns_and_pay_for_their_steps():
             await asyncio.sleep(0)
 
         async def serve(flow):
+            flow.is_short = is_short
             for _ in range(10):
                 await scheduler.wait_for_turn(flow)
                 await scheduler.charged(flow, handle())

@@ -5,16 +5,16 @@ is one connection's work. It runs in *turns*: for `TURN_S`, or for one step that
 
 Rules:
 
-- A flow pays for its turns from its credit. It is *light* while it has credit, and else *heavy*.
+- A flow is *short* while its turns are so short that queueing would cost about as much. It passes
+  all other flows, and neither earns nor pays unless it has to wait.
+- Any other flow pays from its credit. It is *light* while it has credit, and else *heavy*.
 - A flow earns credit slowly while it is idle, and `TURN_S` for each pass through the heavy queue.
-- Each class has its own time in a loop iteration, so neither starves the other. Light flows go
-  first. Timers, tasks and socket reads run between two such rounds.
-- Among light flows, those with short turns go first. This covers the start of a burst, and a
+- Each class has its own time in a loop iteration, so none starves another. They are served in
+  that order. Timers, tasks and socket reads run between two such rounds.
+- Among light flows, those with shorter turns go first. This covers the start of a burst, and a
   crowd of connections that each use little time.
 - A light flow joins the heavy queue if it would wait less there, as the consumer of a crowd would.
 - A flow runs at once if its class has time left and no queue. So nothing waits below saturation.
-- Credit only orders the queues. So while no flow waits, a flow with short turns neither earns nor
-  pays. Such *free* turns still count toward the light flows' time.
 - Exempt flows, which belong to other brokers, never queue.
 
 Time comes from an injected clock. Work takes no virtual time, so a simulation stays deterministic.
@@ -40,6 +40,8 @@ _ResultT = TypeVar("_ResultT")
 TURN_S = 0.002
 SHORT_STEP_S = TURN_S / 4
 _UNCONTENDED_S = TURN_S / 2
+SHORT_ROUND_S = 0.020
+"""The time of all short flows in a loop iteration. A crowd that queues needs more of the CPU."""
 LIGHT_ROUND_S = 0.005
 """The time of all light flows in a loop iteration; more after a long step of a heavy flow."""
 HEAVY_ROUND_S = 0.008
@@ -72,6 +74,7 @@ class Flow:
         turn_s: The moving average of the cost of its turns, with their tasks.
         idle_since_s: When it last ran.
         is_exempt: Whether it runs without queueing.
+        is_short: Whether its recent turns were short, and the last one started no task.
         waiting: The callbacks that wait for a turn, oldest first.
         credit_bytes: The progress that its expired requests made in the queue of `Backpressure`.
     """
@@ -81,6 +84,7 @@ class Flow:
         "credit_s",
         "idle_since_s",
         "is_exempt",
+        "is_short",
         "task_s",
         "turn_s",
         "used_s",
@@ -91,7 +95,7 @@ class Flow:
         self.credit_s = credit_s
         self.used_s = self.task_s = self.idle_since_s = 0.0
         self.turn_s = self.credit_bytes = 0.0
-        self.is_exempt = False
+        self.is_exempt = self.is_short = False
         self.waiting: list[Callable[[], None]] = []
 
     @property
@@ -111,7 +115,7 @@ class Flow:
 
 
 class _Class:
-    """The queue of the light or the heavy flows, and their time in this loop iteration."""
+    """The queue of the short, light or heavy flows, and their time in this loop iteration."""
 
     __slots__ = ("limit_s", "queue", "spent_s")
 
@@ -122,7 +126,7 @@ class _Class:
 
 
 _Turn = tuple[Flow, _Class | None, float, Any]
-"""A running turn's flow, class (None if it is free), start, and any turn that it interrupts."""
+"""A running turn's flow, class (None if it pays nothing), start, and any turn that it interrupts."""
 
 
 class FairScheduler:
@@ -152,12 +156,12 @@ class FairScheduler:
         self._cpu_s = cpu_s
         self._cpu_mark_s = self._next_mark_s = 0.0
         self._light, self._heavy = _Class(LIGHT_ROUND_S), _Class(HEAVY_ROUND_S)
-        self._exempt = _Class(0.0)
+        self._short, self._exempt = _Class(SHORT_ROUND_S), _Class(0.0)
         self._turn: _Turn | None = None
         self._paid_until_s = 0.0
         self._arrivals = count()
-        self._has_room = True  # no flow waits, and the light flows have time left
-        self._free_s_max = _UNCONTENDED_S  # beyond this light time, a free turn calls `_schedule`
+        self._has_room = True  # no short flow waits, and their class has time left
+        self._free_s_max = _UNCONTENDED_S  # beyond this time, a short turn calls `_schedule`
         self.is_contended = False
         self.saturation = WaitClock()
         self.waiting_count = 0
@@ -179,7 +183,9 @@ class FairScheduler:
             self._turn = flow, self._exempt, now_s, outer
         elif flow.waiting:
             return False
-        elif self._has_room and flow.turn_s < SHORT_STEP_S and not flow.task_s:
+        elif flow.is_short:
+            if not self._has_room:
+                return False
             self._turn = flow, None, now_s, outer
         else:
             flow.earn((now_s - flow.idle_since_s) * _IDLE_SHARE)
@@ -203,9 +209,10 @@ class FairScheduler:
         if chosen is None:
             flow.used_s += took_s
             if took_s > flow.turn_s:
-                flow.turn_s = took_s = min(took_s, TURN_S)  # the rest may be a pause of the process
-            self._light.spent_s += took_s
-            if self._light.spent_s > self._free_s_max:
+                flow.turn_s = min(took_s, TURN_S)  # the rest may be a pause of the process
+                flow.is_short, took_s = took_s < SHORT_STEP_S, min(took_s, LIGHT_ROUND_S)
+            self._short.spent_s += took_s
+            if self._short.spent_s > self._free_s_max:
                 self._schedule()
         elif chosen is not self._exempt:
             if flow.task_s:
@@ -236,6 +243,7 @@ class FairScheduler:
 
     async def wait_for_turn(self, flow: Flow) -> None:
         """Wait until a task may work for a flow; `charge` has to report its time."""
+        flow.is_short = False  # the task's cost is not known yet
         if self.begin(flow):
             self.end()
             return
@@ -285,11 +293,12 @@ class FairScheduler:
 
     def _pay(self, flow: Flow, chosen: _Class, took_s: float) -> None:
         chosen.spent_s += took_s
-        if took_s > TURN_S and chosen is self._light:
+        if took_s > TURN_S and chosen is not self._heavy:
             # A wait for the CPU or the interpreter lock must not make a flow heavy.
             took_s = min(took_s, max(self._cpu_s() - self._cpu_mark_s, TURN_S / 2))
         flow.used_s += took_s
         flow.turn_s += took_s / 2  # each new turn halves the average
+        flow.is_short = flow.turn_s < SHORT_STEP_S and not flow.task_s
         flow.credit_s -= took_s
         flow.idle_since_s = self.steady_s()
         # Only `_run_round` marks a new iteration, and it is too costly to follow every request.
@@ -302,7 +311,10 @@ class FairScheduler:
         # The end of the heap is a sample of the ordinary flows; a new flow has no cost yet.
         usual_s = light[-1][2].turn_s if light else 0.0
         overtaken_s = length * (flow.turn_s - usual_s) if usual_s else 0.0
-        if flow.is_light and overtaken_s <= (len(heavy) + 1) * _HEAVY_WAIT_S:
+        if flow.is_short:
+            heappush(self._short.queue, (0.0, next(self._arrivals), flow))
+            self._has_room = False
+        elif flow.is_light and overtaken_s <= (len(heavy) + 1) * _HEAVY_WAIT_S:
             # It is due after a few rounds of its equals, so cheaper flows cannot starve it.
             due_s = now_s + length * min(flow.turn_s, _DEBT_S_MAX)
             heappush(light, (due_s, next(self._arrivals), flow))
@@ -314,34 +326,34 @@ class FairScheduler:
             self._schedule()
 
     def _schedule(self) -> None:
-        self._has_room = not self.waiting_count and self._light.spent_s < self._light.limit_s
+        self._has_room = not self._short.queue and self._short.spent_s < SHORT_ROUND_S
         if not self.is_contended:
-            self.is_contended, self._free_s_max = True, self._light.limit_s
+            self.is_contended, self._free_s_max = True, SHORT_ROUND_S
             self._loop.call_soon(self._run_round)
 
     def _run_round(self) -> None:
-        """Renew the time of both classes, and give turns to the flows that wait."""
-        light, heavy = self._light, self._heavy
+        """Renew the time of each class, and give turns to the flows that wait."""
+        short, light, heavy = self._short, self._light, self._heavy
         light.limit_s = min(max(LIGHT_ROUND_S, 2 * heavy.spent_s), _DEBT_S_MAX)
         heavy.limit_s = HEAVY_ROUND_S
         if self.waiting_count >= _CROWD_FLOWS:
             heavy.limit_s += max(HEAVY_ROUND_S - light.spent_s, 0.0)
-        light.spent_s = heavy.spent_s = 0.0
+        short.spent_s = light.spent_s = heavy.spent_s = 0.0
         self._free_s_max = _UNCONTENDED_S
         if not self.waiting_count:
             self.is_contended, self._has_room = False, True
             return
         try:
-            for chosen, length in (light, len(light.queue)), (heavy, len(heavy.queue)):
+            for chosen, length in [(each, len(each.queue)) for each in (short, light, heavy)]:
                 for _ in range(length):
                     if chosen.spent_s >= chosen.limit_s:
                         break
                     self._serve_first(chosen)
         finally:  # a failing callback must not stop the other flows
-            self.is_contended, self._has_room = False, not self.waiting_count
+            self.is_contended, self._has_room = False, not short.queue
             if not self.waiting_count:
                 self.saturation.update(self.steady_s(), is_waiting=False)
-            if self.waiting_count or light.spent_s or heavy.spent_s:
+            if self.waiting_count or short.spent_s or light.spent_s or heavy.spent_s:
                 self._schedule()
 
     def _serve_first(self, chosen: _Class) -> None:
