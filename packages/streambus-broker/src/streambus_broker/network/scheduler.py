@@ -6,7 +6,7 @@ is one connection's work. It runs in *turns*: for `TURN_S`, or for one step that
 Rules:
 
 - A flow is *short* while its turns are so short that queueing would cost about as much. It passes
-  all other flows, and neither earns nor pays unless it has to wait.
+  all other flows. Unless it has to wait, its turns are *free*: it neither earns nor pays.
 - Any other flow pays from its credit. It is *light* while it has credit, and else *heavy*.
 - A flow earns credit slowly while it is idle, and `TURN_S` for each pass through the heavy queue.
 - Each class has its own time in a loop iteration, so none starves another. They are served in
@@ -126,7 +126,7 @@ class _Class:
 
 
 _Turn = tuple[Flow, _Class | None, float, Any]
-"""A running turn's flow, class (None if it pays nothing), start, and any turn that it interrupts."""
+"""A running turn's flow, class (None if it is free), start, and any turn that it interrupts."""
 
 
 class FairScheduler:
