@@ -126,7 +126,8 @@ def test_ddl_during_a_snapshot_delays_only_its_table(copying, migration, rows):
     assert ids(copying.take(1)) == [21]
 
 
-def test_locked_table_lets_the_others_copy_and_stream(copying):
+def test_locked_table_lets_the_others_copy_and_stream(copying, monkeypatch):
+    monkeypatch.setattr(reader, "COPY_TURN_S", 0.99)  # shorter than the wait for the lock
     with copying.connect() as migration:
         migration.execute("alter table t drop v")
         copying.sql("insert into z values (21)")

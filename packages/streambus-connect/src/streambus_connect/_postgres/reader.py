@@ -68,6 +68,7 @@ RECONCILE_S = 5.0
 """How often the catalog is read for tables that were added or have left the publication."""
 COPY_TURN_S, _STREAM_TURN_S = 0.15, 1.0
 """How long a copy works before the stream's turn, and how long the stream may then catch up."""
+_TURN_FAILURES = 4
 
 
 def _move(position: Position | Backlog, lsn: int) -> None:
@@ -284,10 +285,14 @@ class Reader:
             yield from self._copy_in_turns(snapshot, tables)
 
     def _copy_in_turns(self, snapshot: Round, tables: list[Table]) -> Iterator[None]:
-        """Only a copy's own work counts for its turn, so that a slow broker cannot starve it."""
+        """Only a copy's own work counts for its turn, so that a slow broker cannot starve it.
+
+        A locked table does not end the turn by itself. The stream could outdate the next tables,
+        and the transaction that holds the lock would then delay their new snapshot.
+        """
         worked_s, resumed = 0.0, time.monotonic()
-        for _ in snapshot.copy(tables, self._batch, self.members):
-            worked_s += time.monotonic() - resumed
+        for has_failed in snapshot.copy(tables, self._batch, self.members):
+            worked_s += COPY_TURN_S / _TURN_FAILURES if has_failed else time.monotonic() - resumed
             yield
             if worked_s >= COPY_TURN_S:
                 yield from self._stream_to(self._connection.end_lsn(), _STREAM_TURN_S)

@@ -195,8 +195,12 @@ class Round:
             self._unlock()
         return True
 
-    def copy(self, tables: list[Table], batch: Batch, members: Members) -> Iterator[None]:
-        """Add rows to the batch. Yields often, and whenever it is full, with an exact position."""
+    def copy(self, tables: list[Table], batch: Batch, members: Members) -> Iterator[bool]:
+        """Add rows to the batch. Yields often, and whenever it is full, with an exact position.
+
+        Yields:
+            Whether the step has failed, as it does after a second's wait for a locked table.
+        """
         position, self.deadline = self._position, time.monotonic() + ROUND_S
         self._can_replace = members.can_replace
         for table in tables:
@@ -206,7 +210,7 @@ class Round:
                 for can_resume in self._copy_one(table, batch):
                     if can_resume:
                         self._on_progress(table, members)
-                    yield
+                    yield False
                     if self._must_end(table) or (can_resume and time.monotonic() > self.deadline):
                         return
             except (OutageError, OutdatedError) as error:
@@ -220,7 +224,7 @@ class Round:
             if not self._unlock() or time.monotonic() > self.deadline:
                 return
             if table.name in members.failures:
-                yield  # each locked table takes a second
+                yield True
 
     def _must_end(self, table: Table) -> bool:
         is_keyed = any(each.key for each in self._overlays.values())
