@@ -137,4 +137,4 @@ class Module:
                 body.append(ast.Try([each], [handler], [], []))
             else:
                 body.append(each)
-        return ast.unparse(ast.Module(body, []))
+        return ast.unparse(ast.Module(body, [])) + "\n"  # some tests append to a module
