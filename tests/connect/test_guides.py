@@ -20,17 +20,17 @@ from psycopg.rows import dict_row
 from streambus_client import Consumer
 from streambus_connect.testing import ConnectProcess
 from tests.broker.secured import Certificates
+from tests.connect.commands import connect as run_command
 from tests.connect.commands import rows as command_rows
 from tests.connect.endpoint import Endpoint
 from tests.connect.pipeline import Pipeline
 from tests.kafka.conftest import Site
 from tests.repository.conftest import ROOT
 from tests.support.postgres import Postgres, find_programs
-from tests.support.teams import Team, add_printed_grants, log_in
+from tests.support.teams import Team, add_printed_grants, log_in, prefix_grants
 from tests.support.waiting import wait_until
 
 KEYS = {"accounts": "aid", "branches": "bid", "tellers": "tid", "history": "id"}
-READ_STATUS = "read _connect.status.*"  # for `status` and `reset`; `check` covers only `run`
 IS_DRILL = bool(os.environ.get("STREAMBUS_TEST_DRILLS"))
 
 
@@ -75,14 +75,16 @@ def comparable(rows):
     return [{name: value for name, value in row.items() if value is not None} for row in rows]
 
 
-def test_plugin_guide_passes_its_crash_test(streambus_broker, tmp_path, monkeypatch):
+def test_plugin_guide_passes_its_crash_test(team, tmp_path, monkeypatch, capsys):
     plugin, test = blocks("docs/connect/plugins.md", "python")
     (tmp_path / "inbox.py").write_text(plugin)
     (tmp_path / "run").mkdir()
     monkeypatch.chdir(tmp_path)
     exec(test, names := {})
-    names["test_inbox"](streambus_broker, tmp_path / "run")
-    assert streambus_broker.records("inbox")
+    team.grant(*prefix_grants("inbox", "connect-inbox", "_connect.checkpoints.inbox"))
+    names["test_inbox"](team.broker, tmp_path / "run")
+    assert team.records("inbox")
+    assert capsys.readouterr().err.count("left out for lack of the grant") == 1
 
 
 def test_tour_pipeline(team, pipeline, database, monkeypatch):
@@ -131,11 +133,12 @@ def test_other_types_work_with_only_the_printed_grants(team, pipeline, monkeypat
     assert [each.value for each in team.records("billing.dead", count=1)] == [b"bad"]
     wait_until(lambda: len({x.parts[-3] for x in pipeline.folder.glob("lake/*/*/*.txt")}) == 2)
     assert process.stop() == 0
-    team.admin.alter_grants("team", add=[READ_STATUS])
     for status in command_rows(pipeline, "status", file):
         assert (status["state"], status["error"]) == ("stopped", None)
         assert status["records"]
         assert not [each for each in status["warnings"] if "grant" in each]
+        reset = ("reset", file, status["name"], "--to", "latest", "--yes")
+        assert "grant" not in run_command(pipeline, *reset)
 
 
 @pytest.mark.timeout(1800 if IS_DRILL else 600)
@@ -208,7 +211,6 @@ def test_pgbench_reaches_a_database_and_delta_through_faults(tmp_path, monkeypat
             running.pop(0).kill()
             running.append(connect())
         writer.kill()
-        site.admin.alter_grants("team", add=[READ_STATUS])
         shell(watch)
         for table in KEYS:
             wait_until(lambda table=table: is_equal(table), table, pause_s=3)

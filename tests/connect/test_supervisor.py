@@ -290,7 +290,14 @@ def test_documented_grants_are_those_of_check_and_suffice(events, copied, both, 
                 assert run.stop() == 0
             if count == 3:
                 admin.alter_grants("worker", remove=[f"manage {each}" for each in topics])
-        connect(broker, "check", both)
+        remedies = (each["remedy"].split() for each in rows(broker, "check", both))
+        assert [" ".join(each[3:5]) for each in remedies if "grant" in each] == [
+            *(f"read {each}" for each in topics[:2]),
+            "manage group:connect-out",
+            "read _connect.checkpoints.out",
+            "write _connect.checkpoints.out",
+            "manage _connect.checkpoints.out",
+        ]
         assert "grant worker read _connect.status.in" in connect(broker, "status", both, code=4)
         admin.alter_grants("worker", add=[f"read {each}" for each in topics[:2]])
         wait_for(broker, both, "out", state="stopped", lag=0, warnings=[], error=None)

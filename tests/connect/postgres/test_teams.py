@@ -17,6 +17,7 @@ from streambus_connect._runtime.status import STATUS_TOPIC
 from streambus_connect._verify import passes
 from tests.broker.secured import Certificates
 from tests.connect.commands import connect, paste, rows
+from tests.connect.endpoint import Endpoint
 from tests.connect.pipeline import Pipeline
 from tests.support.teams import log_in
 from tests.support.waiting import wait_until
@@ -141,13 +142,16 @@ def test_commands_work_with_the_printed_grants(pipeline, copies, monkeypatch):
     connect(pipeline, "sequences", file, "copy")
 
     copies.stop("copy")
+    pipeline.grant(*(each.replace(" shop.*", f" {TOPIC}") for each in grants))
+    assert "the sinks' hidden topics" in connect(pipeline, "verify", file)
+    assert "only the visible topics" in connect(pipeline, "sequences", file, "copy")
     copies.sql("insert into t values (3)")
     wait_until(lambda: pipeline.cluster.last_records(pipeline.admin, TOPIC)[0].key == b'{"id":3}')
+    pipeline.grant(*(each for each in grants if not each.startswith(f"read {STATUS_TOPIC}")))
     text = connect(pipeline, "verify", file, "--wait", "1", code=7)
     assert text.count("left out for lack of the grant `read _connect.status.") == 1
     assert "has not caught up" in text
-    grants |= {f"read {STATUS_TOPIC}.{each}" for each in ("shop", "copy")}
-    pipeline.grant(*grants, "manage group:connect-copy")
+    pipeline.grant(*grants)
     assert verify(code=7)["reason"] == "stopped"
     assert rows(pipeline, "status", file, "shop", "copy")[1]["lag"]
     connect(pipeline, "reset", file, "copy", "--to", "earliest", "--yes")
@@ -178,6 +182,80 @@ def test_reset_moves_nothing_while_one_of_the_topics_is_hidden(pipeline, copies)
     reset = ("reset", copies.file("copy"), "copy", "--to", "latest", "--dry-run")
     assert "streambus grant team read other" in connect(pipeline, *reset, code=4)
     assert {each["topic"] for each in rows(pipeline, *reset, "--topic", TOPIC)} == {TOPIC}
+
+
+@pytest.mark.parametrize("kind", ["files", "http"])
+def test_commands_cover_a_whole_pattern_or_say_that_they_do_not(pipeline, kind):
+    def reset(*words, code=0):
+        return connect(pipeline, "reset", file, "out", "--to=earliest", "-y", *words, code=code)
+
+    def offsets():
+        return {x.topic: x.offset for x in pipeline.root.describe_group("connect-out").partitions}
+
+    def status():
+        [found] = rows(pipeline, "status", file)
+        return found["lag"], " ".join(found["warnings"])
+
+    settings = {
+        "files": {"path": "lake", "format": "lines", "flush_ms": 10},
+        "http": {"url": pipeline.enter_context(Endpoint()).url},
+    }
+    file = pipeline.sink(type=kind, topics=["shop.*"], **settings[kind])
+    for topic in ("shop.a", "shop.b"):
+        pipeline.produce(topic, [b"1"])
+    sink = pipeline.start(file)
+    sink.wait_for_records(2)
+    sink.stop()
+    own = [f"read {STATUS_TOPIC}.out", "manage group:connect-out"]
+    checkpoints = [f"{each} _connect.checkpoints.out" for each in ("read", "write")]
+
+    pipeline.grant(*own, *checkpoints, "read shop.a")
+    assert "grant team read shop.b" in reset(code=4)
+    assert "grant team read shop.b" in reset("--topic", "shop.b", code=4)
+    assert offsets() == {"shop.a": 1, "shop.b": 1}
+    assert status()[0] is None
+    assert "grant team read shop.b" in status()[1]
+    assert reset("--topic", "shop.a").endswith("out was reset\n")
+
+    pipeline.grant(*own, "read shop.a")  # nothing tells this user of shop.b
+    assert "would be reset only in the visible topics (shop.a)" in reset("--dry-run")
+    assert "was reset only in the visible topics (shop.a)" in reset()
+    assert offsets() == {"shop.a": 0, "shop.b": 1}
+    assert "covers only the visible topics" in status()[1]
+
+    pipeline.grant(*own, *checkpoints, "read shop.a", "read shop.b")
+    assert "(shop.a, shop.b)" in reset()
+    assert offsets() == {"shop.a": 0, "shop.b": 0}
+
+    pipeline.grant(*own, *checkpoints, "read shop.*")
+    pipeline.root.delete_topic("shop.b")
+    assert reset().endswith("out was reset\n")
+    assert status() == (1, "")
+
+
+def test_accepting_a_gap_needs_the_grant_to_store_that(pipeline, copies):
+    file, topic = copies.file("copy"), "_connect.checkpoints.copy"
+    pipeline.root.create_topic(TOPIC, partitions=1)
+    ensure_topic(pipeline.root, topic, partitions=1)
+    pipeline.producer.send(topic, b'{"missed": "history"}', key=f"coverage/{TOPIC}/0")
+    grants = [f"read {STATUS_TOPIC}.copy", "manage group:connect-copy", "read shop.*"]
+    pipeline.grant(*grants, f"read {topic}")
+    reset = ("reset", file, "copy", "--yes")
+    assert f"grant team write {topic}" in connect(pipeline, *reset, "--accept-gap", code=4)
+    assert f"lack of the grant `write {topic}`" in connect(pipeline, *reset, "--to=earliest")
+    pipeline.grant(*grants, f"read {topic}", f"write {topic}")
+    assert len(rows(pipeline, *reset, "--accept-gap")) == 1
+    assert "no stale table" in connect(pipeline, *reset, "--accept-gap", code=2)
+
+
+def test_check_names_the_shared_status_to_a_user_who_stays_there(pipeline):
+    file = pipeline.sink(type="files", path="lake", topics=[TOPIC])
+    pipeline.root.create_topic(TOPIC)
+    pipeline.root.alter_grants("team", add=["write *", "manage *", "manage group:*"])
+    [found] = rows(pipeline, "check", file)
+    assert found["remedy"].startswith(f"streambus grant team read {STATUS_TOPIC} ")
+    pipeline.root.alter_grants("team", add=[f"read {STATUS_TOPIC}"])
+    assert rows(pipeline, "check", file) == []
 
 
 def test_marker_in_one_private_topic_does_not_rule_out_a_source_in_the_other(pipeline, copies):

@@ -139,7 +139,8 @@ def crash_test_source(
     """Assert that each item arrives exactly once.
 
     The source meets a crash and an error at each failure point, a commit that the brokers refuse,
-    an uncommitted ``read``, and kills.
+    an uncommitted ``read``, and kills. Without the grant ``operate``, the refused commit is left
+    out with a remark.
 
     Args:
         file: The configuration file.

@@ -11,7 +11,7 @@ from textwrap import indent
 from typing import TYPE_CHECKING, Any, Literal
 
 from streambus_client import RecordColumns
-from streambus_client.errors import NotAllowedError
+from streambus_client.errors import GroupNotEmptyError, NotAllowedError
 from streambus_connect._commands.output import CHECK_FAILED, DEFAULT_BROKERS, USAGE, Output
 from streambus_connect._config.options import SinkOptions, SourceOptions, is_topic_name
 from streambus_connect._plugin import (
@@ -130,6 +130,8 @@ class _Check:
         self._needs("join", task.connector.group)
         with self._step():
             self._status()
+        if isinstance(options, SinkOptions):
+            self._resets()
         self._checkpoints()
         if options.dead_letters is not None:
             self._writes(options.dead_letters)
@@ -152,21 +154,41 @@ class _Check:
         self._needs("read", checkpoint_topic(connector.name))
         self._writes(checkpoint_topic(connector.name))
         if issubclass(connector.plugin, Sink):
-            self._findings[count:] = [
-                Finding(f"{problem}, so a restored destination may not catch up", remedy, False)
-                for problem, remedy, _ in self._findings[count:]
-            ]
+            self._warn(count, ", so a restored destination may not catch up")
+
+    def _warn(self, start: int, suffix: str) -> None:
+        """Turn the findings from an index on into warnings."""
+        self._findings[start:] = [
+            Finding(problem + suffix, remedy, False)
+            for problem, remedy, _ in self._findings[start:]
+        ]
 
     def _status(self) -> None:
         if self._topics is None:
             return
         admin, private = self._task.admin, status_topic(self._task.connector.name)
-        if can_write(admin, STATUS_TOPIC, self._topics):
-            self._leave(STATUS_TOPIC, "write", [private], STATUS_CONFIG)
-        else:
+        topic = private
+        if not can_write(admin, STATUS_TOPIC, self._topics):
             self._writes(private)
-        if not denial(admin, STATUS_TOPIC, "read"):
+        elif not self._leave(STATUS_TOPIC, "write", [private], STATUS_CONFIG):
+            topic = private if private in self._topics else STATUS_TOPIC
+        if topic == private and not denial(admin, STATUS_TOPIC, "read"):
             self._leave(STATUS_TOPIC, "read", [private])
+        count = len(self._findings)
+        self._needs("read", topic)
+        self._warn(count, "; `status`, `reset` and `verify` need that, but `run` does not")
+
+    def _resets(self) -> None:
+        """Unlike a source, a sink is reset from outside its group.
+
+        The request changes no group, but like any, it makes a new cluster start its coordinators.
+        """
+        if self._topics is None or self._task.cluster.security is None:
+            return
+        count = len(self._findings)
+        with self._step(), suppress(GroupNotEmptyError):
+            self._task.admin.reset_group(self._task.connector.group, {}, validate_only=True)
+        self._warn(count, "; `reset` needs that, but `run` does not")
 
     def _markers(self, plugin: object) -> None:
         if self._topics is None:
@@ -250,10 +272,7 @@ class _Check:
         count = len(self._findings)
         yield
         self._leaving.is_ready &= len(self._findings) == count
-        self._findings[count:] = [
-            Finding(f"{problem}; {consequence}", remedy, False)
-            for problem, remedy, _ in self._findings[count:]
-        ]
+        self._warn(count, f"; {consequence}")
 
     @contextmanager
     def _step(self, remedy: str = "") -> Iterator[None]:

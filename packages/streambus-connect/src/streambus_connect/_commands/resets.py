@@ -13,13 +13,15 @@ import typer
 
 from streambus_client import ClientError, Timestamp, TopicPartition
 from streambus_client.inputs.options import require_terminal, time_ms
+from streambus_client.runtime.denials import suppress_denial
 from streambus_connect._commands.output import PARTLY_DONE, Output, print_message, table
 from streambus_connect._commands.statuses import current_statuses, read_reports
 from streambus_connect._failure_points import failure_points
 from streambus_connect._plugin import Position, Reset, Sink, Source
-from streambus_connect._runtime.checkpoints import Checkpoints, stored_position
+from streambus_connect._runtime.checkpoints import Checkpoints, checkpoint_topic, stored_position
 from streambus_connect._runtime.coverage import Coverage
 from streambus_connect._runtime.progress import group_offsets, input_topics, require_visible_inputs
+from streambus_connect._runtime.sharing import denial
 from streambus_connect.errors import ConfigError, ConnectError, FatalError, OutageError
 
 if TYPE_CHECKING:
@@ -73,14 +75,20 @@ class ResetCommand:
             owners = _require_stopped(session)
             try:
                 with task.plugin() as plugin:
-                    reset = self._source if section.kind == "source" else self._sink
-                    rows = reset(session, task, plugin)
+                    if section.kind == "source":
+                        rows, scope = self._source(session, task, plugin), ""
+                    else:
+                        accepts = self.gap and isinstance(plugin, Sink)
+                        offsets, scope = self._offsets(task, "latest" if accepts else self.to)
+                        rows = self._sink(session, task, plugin, offsets)
             except (ConnectError, ClientError, typer.BadParameter, typer.Exit):
                 raise
             except Exception as error:  # noqa: BLE001 - a plugin can raise anything
                 raise OutageError(task.describe(error)) from None
         output.write(rows, _lines(rows))
-        print_message("nothing was changed" if self.dry_run else f"{section.name} was reset")
+        if self.dry_run and scope:
+            print_message(f"{section.name} would be reset{scope}")
+        print_message("nothing was changed" if self.dry_run else f"{section.name} was reset{scope}")
         for owner in () if self.dry_run else owners:
             host, _, pid = owner.rpartition(":")
             if pid.isdecimal():
@@ -122,10 +130,15 @@ class ResetCommand:
                 pass
         return [row | {"after": position}]
 
-    def _sink(self, session: Session, task: Task, sink: Any) -> _Rows:
+    def _sink(
+        self, session: Session, task: Task, sink: Any, offsets: dict[TopicPartition, int]
+    ) -> _Rows:
         if not isinstance(sink, Sink):
-            return self._move(session, task, sink, self._offsets(task, self.to))
-        offsets = self._offsets(task, "latest" if self.gap else self.to)
+            return self._move(session, task, sink, offsets)
+        error = denial(task.admin, checkpoint_topic(task.connector.name), "read", "write")
+        if error and self.gap:  # which changes nothing else
+            raise error
+        suppress_denial("ending the sink's stale states, if it has any").excuse(error)
         with task.cluster.producer() as producer:
             coverage = Coverage(task, producer)
             coverage.load(offsets)
@@ -160,7 +173,8 @@ class ResetCommand:
                 raise typer.Exit(PARTLY_DONE) from None
         return rows
 
-    def _offsets(self, task: Task, to: str | None) -> dict[TopicPartition, int]:
+    def _offsets(self, task: Task, to: str | None) -> tuple[dict[TopicPartition, int], str]:
+        """Return the new offsets, and their scope if the sink may have topics beyond them."""
         to = to or ""
         if to not in _ENDS and not re.fullmatch(r"[0-9]{1,19}|@.*", to):
             raise typer.BadParameter("a sink takes --to earliest, latest, an offset or @TIME")
@@ -179,9 +193,11 @@ class ResetCommand:
                         "--to", f"must be {each.earliest} to {each.latest} in {where}"
                     )
                 offsets[where] = offset
-        if unmatched or not self.topics:
-            require_visible_inputs(task)
+        error = require_visible_inputs(task) if unmatched or not self.topics else None
+        if unmatched and error:
+            raise error
         if unmatched or not offsets:
             missing = ", ".join(sorted(unmatched or task.context.topics))
             raise ConfigError(missing, "is not an existing topic or partition of this sink")
-        return offsets
+        topics = ", ".join(sorted({each.topic for each in offsets}))
+        return offsets, f" only in the visible topics ({topics}): {error}" if error else ""

@@ -90,7 +90,8 @@ def set_sequences(session: Session, name: str, output: Output, *, dry_run: bool)
         ends = available_offsets(task.admin, *input_topics(task)[0])
         measure(task)
         try:
-            require_visible_inputs(task)
+            if denial := require_visible_inputs(task):
+                print_message(f"only the visible topics of {name} are covered: {denial}")
         except NotAllowedError as error:
             problems.append(f"{name} may have further tables: {error}")
         if task.status.lag != 0:

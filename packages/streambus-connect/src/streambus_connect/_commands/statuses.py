@@ -92,8 +92,8 @@ def _measure(session: Session, section: Section) -> Status | Exception:
     try:
         with session.task(section) as task:
             measure(task)
-            if task.status.lag is not None:
-                require_visible_inputs(task)
+            if task.status.lag is not None and (error := require_visible_inputs(task)):
+                task.status.warnings += (f"the lag covers only the visible topics: {error}",)
             return task.report()
     except (ConfigError, NotAllowedError) as error:
         return error

@@ -26,7 +26,7 @@ from streambus_connect._commands.statuses import current_statuses, read_reports
 from streambus_connect._config.options import SinkOptions, SourceOptions
 from streambus_connect._runtime.checkpoints import stored_position
 from streambus_connect._runtime.markers import MarkerReader
-from streambus_connect._runtime.progress import input_topics
+from streambus_connect._runtime.progress import input_topics, require_visible_inputs
 from streambus_connect._verify.pair import Pair
 from streambus_connect._verify.passes import Options, Passes
 from streambus_connect._verify.verdicts import Result
@@ -183,7 +183,10 @@ class VerifyCommand:
                 raise ConfigError(
                     pattern, "matches no table of the source", remedy="use schema.table"
                 )
+        optional = suppress_denial("the sinks' hidden topics that no selected source writes")
         for task in sinks:
+            with optional:
+                optional.excuse(require_visible_inputs(task))
             _mark_shared(task, own := [each for each in pairs if each.task is task])
             topics = set(input_topics(task)[0]).difference(x.topic for x in own) if own else ()
             problem = "no selected source has a table for this topic"

@@ -7,9 +7,11 @@ from fnmatch import fnmatchcase
 from typing import TYPE_CHECKING
 
 from streambus_client import TopicPartition
-from streambus_client.errors import GroupNotFoundError, TopicNotFoundError
+from streambus_client.errors import GroupNotFoundError, NotAllowedError, TopicNotFoundError
+from streambus_client.runtime.denials import reraise_refused_login, suppress_denial
 from streambus_connect._config.options import SinkOptions
-from streambus_connect._runtime.cluster import retained_offsets
+from streambus_connect._runtime.checkpoints import checkpoint_topic
+from streambus_connect._runtime.cluster import available_offsets, retained_offsets
 
 if TYPE_CHECKING:
     from streambus_client import GroupPartitionInfo
@@ -24,15 +26,41 @@ def input_topics(task: Task) -> tuple[list[str], list[str]]:
     return topics, [x for x in options.topics if not any(fnmatchcase(each, x) for each in topics)]
 
 
-def require_visible_inputs(task: Task) -> None:
-    """Listings omit topics without a grant, so a name that matches none may still exist.
+def _begun_topics(task: Task) -> set[str]:
+    """The topics that a sink's checkpoint topic lists, in keys that end with TOPIC/PARTITION."""
+    keys: set[bytes | None] = set()
+    with suppress_denial(), suppress(TopicNotFoundError):
+        offsets = available_offsets(task.admin, checkpoint_topic(task.connector.name))
+        for batch in task.cluster.read({x: each for x, each in offsets.items() if each}):
+            keys.update(batch.keys)
+    return {x.split(b"/")[-2].decode(errors="replace") for x in keys if x and b"/" in x}
+
+
+def require_visible_inputs(task: Task) -> NotAllowedError | None:
+    """Listings omit topics without a grant, so compare them with the sink's other evidence.
+
+    Returns:
+        The denial of a pattern that the user sees only in part. It may match further topics.
 
     Raises:
-        NotAllowedError: The user could not see a topic of such a name.
+        NotAllowedError: The user may not see a topic that the sink has begun to read, or any topic
+            of one of its names and patterns.
     """
-    for name in input_topics(task)[1]:
+    options, (visible, missing) = task.connector.options, input_topics(task)
+    assert isinstance(options, SinkOptions)
+    patterns = [each for each in options.topics if "*" in each]
+    begun = filter(options.reads, _begun_topics(task).difference(visible) if patterns else ())
+    for name in (*missing, *sorted(begun)):
         with suppress(TopicNotFoundError):
             task.admin.describe_topic(name)
+    try:
+        for name in patterns:
+            with suppress(TopicNotFoundError):
+                task.admin.describe_topic(name)
+    except NotAllowedError as error:
+        reraise_refused_login(error)
+        return error
+    return None
 
 
 def group_partitions(task: Task) -> dict[TopicPartition, GroupPartitionInfo]:

@@ -13,6 +13,7 @@ from collections import Counter
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
+from streambus_client.runtime.denials import suppress_denial
 from streambus_connect._failure_points import intercepted
 from streambus_connect._runtime.cluster import Cluster, retained_offsets
 from streambus_connect._runtime.progress import group_offsets
@@ -182,18 +183,22 @@ class Trial:
             self.run()
 
     def abort_a_commit(self) -> None:
-        """Make the brokers refuse the commit of a source's records."""
+        """Make the brokers refuse the commit of a source's records, if the user may."""
         admin, cluster = self._task.admin, self._task.cluster
         visited: set[str] = set()
 
         def abort(point: str) -> None:
-            while point == "before commit records" and not visited:
-                assert time.monotonic() < self._deadline, "the source has no open transaction"
-                time.sleep(_POLL_S)
-                for each in admin.list_transactions():
-                    if each.state == "open":
-                        admin.abort_transaction(each.transaction_id)
-                        self._fails_at(point, visited, "abort")
+            if point != "before commit records":
+                return
+            with suppress_denial("the test of a commit that the brokers refuse"):
+                while not visited:
+                    assert time.monotonic() < self._deadline, "the source has no open transaction"
+                    time.sleep(_POLL_S)
+                    for each in admin.list_transactions():
+                        if each.state == "open":
+                            admin.abort_transaction(each.transaction_id)
+                            self._fails_at(point, visited, "abort")
+            visited.add(point)
 
         with intercepted(abort):
             self.run(cluster=_UnbatchedCluster(cluster.brokers, cluster.security))
