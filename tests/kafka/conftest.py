@@ -16,19 +16,34 @@ from streambus_broker.demo.server import ServerProcess
 from streambus_client import Admin, Consumer, Producer
 from streambus_client.errors import BrokerUnreachableError
 from streambus_protocol import COORDINATION_TOPIC, coordination_partition
+from tests.broker.secured import Certificates
 from tests.repository.conftest import ROOT
 from tests.support.kafka import FRUGAL_JVM, KafkaMissingError, jars, jars_of, needs_toolchains
 from tests.support.ports import free_ports
+from tests.support.teams import log_in, prefix_grants
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
     from pathlib import Path
 
-    from tests.broker.secured import Certificates
-
 EXAMPLES = ROOT / "examples" / "kafka"
 WAIT_S_MAX = 600.0
 ON_REQUEST = [needs_toolchains, pytest.mark.timeout(1800)]
+PASSWORD = "a-long-password"
+JAVA_LOGIN = {
+    "security.protocol": "SASL_PLAINTEXT",
+    "sasl.mechanism": "PLAIN",
+    "sasl.jaas.config": "org.apache.kafka.common.security.plain.PlainLoginModule required"
+    f' username="team" password="{PASSWORD}";',
+}
+
+
+def java_with_login(source: str) -> str:
+    """Add the team's login to each map of settings in an example."""
+    pairs = ", ".join(json.dumps(x) for each in JAVA_LOGIN.items() for x in each)
+    created = "settings = new Properties();"
+    source = source.replace("Map.of(", f"Map.of({pairs}, ")
+    return source.replace(created, f"{created} settings.putAll(java.util.Map.of({pairs}));")
 
 
 def java(example: str | Path | None = None) -> list[str]:
@@ -99,6 +114,8 @@ class Site:
         kafka: Their addresses for Kafka's clients.
         native: Their addresses for StreamBus's clients.
         security: The administrator's credentials, if ``certificates`` secure the brokers.
+        team: The credentials of the user ``team``, if ``prefixes`` gives it topics, groups and
+            transactional ids. Commands use them, and Kafka's clients need `JAVA_LOGIN` or its like.
         fed: The values that were given to the program under test.
         wait_s_max: The time after which `wait` fails.
     """
@@ -112,8 +129,12 @@ class Site:
         count: int,
         *flags: str,
         certificates: Certificates | None = None,
+        prefixes: tuple[str, ...] = (),
     ) -> None:
-        self.folder, self._stack = folder, stack
+        self.folder, self._stack, self.team = folder, stack, None
+        if prefixes:
+            certificates = Certificates(folder / "certificates")
+            self.team, flags = certificates.user("team"), (*flags, "--kafka-sasl-plaintext")
         self.security = security = certificates.user("admin") if certificates else None
         addresses = [f"127.0.0.1:{port}" for port in free_ports(2 * count)]
         self.native, self.kafka = addresses[:count], ",".join(addresses[count:])
@@ -135,6 +156,11 @@ class Site:
         self._programs: list[Program] = []
         self.admin = stack.enter_context(Admin(self.native, security=security))
         self.wait(lambda: len(self.admin.describe_cluster().members) == count, "all brokers")
+        if prefixes:
+            transactions = [f"write transaction:{each}*" for each in prefixes]
+            self.admin.add_user("team", PASSWORD)
+            self.admin.alter_grants("team", add=[*prefix_grants(*prefixes), *transactions])
+            log_in(stack.enter_context(pytest.MonkeyPatch.context()), self.team)
         for topic in ("input", "output"):
             self.admin.create_topic(topic, partitions=count, replication_factor=count)
         self.producer = stack.enter_context(Producer(self.native, acks="all", security=security))

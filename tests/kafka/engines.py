@@ -12,10 +12,11 @@ from types import SimpleNamespace
 
 import pytest
 
-from tests.kafka.conftest import EXAMPLES
+from tests.kafka.conftest import EXAMPLES, JAVA_LOGIN, PASSWORD
 from tests.repository.conftest import ROOT
 from tests.repository.test_guides import ADDRESS
 from tests.support.kafka import FRUGAL_JVM, KafkaMissingError, jars_of, jars_with, python_with
+from tests.support.teams import with_login
 
 GUIDE = (ROOT / "docs/kafka/engines.md").read_text(encoding="utf-8")
 SPARK_PACKAGE = re.search(r'"spark.jars.packages", "(.*?)"', GUIDE)
@@ -36,7 +37,8 @@ def prepare_topics(site, partitioner="murmur2"):
     """Run the guide's first program, and return its variables."""
     source = replaced(blocks("Prepare the topics", "python")[0], ADDRESS, site.native[0])
     names = {"__name__": __name__}
-    exec(replaced(source, '"murmur2"', repr(partitioner)), names)
+    source = replaced(source, '"murmur2"', repr(partitioner))
+    exec(with_login(source) if site.team else source, names)
     return SimpleNamespace(**names)
 
 
@@ -61,6 +63,9 @@ def start_spark(site):
     jars, library = installed("Spark")
     source = replaced(blocks("Spark", "python")[0], ADDRESS, site.kafka)
     source = replaced(source, SPARK_PACKAGE[0], f'"spark.jars", "{jars}/*.jar"')
+    if site.team:
+        login = {f"kafka.{name}": value for name, value in JAVA_LOGIN.items()}
+        source = replaced(source, "KAFKA = ", f"KAFKA = {login} | ")
     (site.folder / "job.py").write_text(source)
     options = f"JAVA_TOOL_OPTIONS={' '.join(FRUGAL_JVM)} -Djava.io.tmpdir={site.folder}"
     variables = ZONE, options, "SPARK_LOCAL_IP=127.0.0.1", f"PYTHONPATH={library}"
@@ -69,6 +74,9 @@ def start_spark(site):
 
 
 def start_flink(site, sql, *checkpoint):
+    if site.team:
+        login = "".join(f"'properties.{name}' = '{value}', " for name, value in JAVA_LOGIN.items())
+        sql = replaced(sql, "'connector' =", f"{login}'connector' =")
     (site.folder / "job.sql").write_text(replaced(sql, ADDRESS, site.kafka))
     options = f"-Djava.io.tmpdir={site.folder}", "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn"
     java = "java", *FRUGAL_JVM, *options, "-cp", f"{installed('Flink')}/*"
@@ -93,6 +101,11 @@ with Session("clickhouse") as session:
 def start_clickhouse(site):
     """Repeat the guide's second block. Each result of its query is an event ``table``."""
     tables, step = blocks("ClickHouse", "sql")
+    login = (
+        "kafka_security_protocol = 'sasl_plaintext', kafka_sasl_mechanism = 'PLAIN',"
+        f" kafka_sasl_username = 'team', kafka_sasl_password = '{PASSWORD}',"
+    )
+    tables = replaced(tables, "\nsettings", f"\nsettings {login}")
     python = f"PYTHONPATH={installed('ClickHouse')}", "PYTHONUTF8=1", sys.executable
     return site.start(
         "env", ZONE, *python, "-c", CLICKHOUSE, replaced(tables, ADDRESS, site.kafka), step

@@ -5,18 +5,37 @@ from __future__ import annotations
 import json
 import subprocess
 import sys
-from contextlib import closing, suppress
+from contextlib import ExitStack, closing, suppress
 from http import HTTPStatus
 from http.client import HTTPConnection
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
-from tests.kafka.conftest import EXAMPLES, ON_REQUEST, WAIT_S_MAX, Site, java
+import pytest
+
+from tests.kafka.conftest import EXAMPLES, JAVA_LOGIN, ON_REQUEST, WAIT_S_MAX, Site, java
 from tests.support.kafka import running_kafka
 from tests.support.ports import free_ports
+from tests.support.teams import migration_grants
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
 
 pytestmark = ON_REQUEST
 CONNECTORS = ("source", "sink")
+PREFIXES = ("connect", "output")
+
+
+@pytest.fixture
+def cluster(tmp_path: Path) -> Iterator[Site]:
+    with ExitStack() as stack:
+        yield Site(stack, tmp_path, 3, prefixes=PREFIXES)
+
+
+@pytest.fixture
+def single(tmp_path: Path) -> Iterator[Site]:
+    with ExitStack() as stack:
+        yield Site(stack, tmp_path, 1, prefixes=PREFIXES)
 
 
 class Worker:
@@ -27,6 +46,8 @@ class Worker:
         [self._port] = free_ports(1)
         text = (EXAMPLES / "connect" / "worker.properties").read_text()
         text = text.replace(":8083", f":{self._port}").replace("127.0.0.1:9092", brokers)
+        for client in ("", "producer.", "consumer.", "admin.") if brokers == site.kafka else ():
+            text += "".join(f"{client}{name}={value}\n" for name, value in JAVA_LOGIN.items())
         (site.folder / "worker.properties").write_text(text)
         main = "org.apache.kafka.connect.cli.ConnectDistributed"
         self.program = site.start(*java("connect"), main, "worker.properties")
@@ -104,12 +125,15 @@ def test_connectors_move_from_kafka_with_their_offsets(single: Site) -> None:
         offsets = {name: old.stop(name) for name in CONNECTORS}
         old.program.kill()
         single.admin.delete_topic("output")
+        single.admin.alter_grants("role:moving", add=migration_grants([], []))
+        single.admin.alter_grants("team", add=["role:moving"])
         plan = str(single.folder / "plan.toml")
         migrate(
             "plan", "--from", kafka, "-b", *single.native, "--topic", "output", "--output", plan
         )
         migrate("topics", plan)
         migrate("cutover", plan)
+        single.admin.alter_grants("team", remove=["role:moving"])
     write_lines(single)
     new = Worker(single, single.kafka)
     for name in CONNECTORS:

@@ -13,7 +13,7 @@ from uuid import UUID
 import pytest
 
 from streambus_client import Consumer
-from tests.kafka.conftest import EXAMPLES, ON_REQUEST, Site, java
+from tests.kafka.conftest import EXAMPLES, ON_REQUEST, Site, java, java_with_login
 from tests.kafka.engines import blocks, prepare_topics, replaced, start_flink, start_spark
 from tests.support.command_line import streambus
 from tests.support.postgres import Postgres, find_programs
@@ -25,13 +25,26 @@ if TYPE_CHECKING:
 pytestmark = ON_REQUEST
 
 
-def example(name: str) -> tuple[str, ...]:
+@pytest.fixture
+def cluster(tmp_path: Path) -> Iterator[Site]:
+    with ExitStack() as stack:
+        yield Site(stack, tmp_path, 3, prefixes=("count", "input", "output"))
+
+
+@pytest.fixture
+def single(tmp_path: Path) -> Iterator[Site]:
+    with ExitStack() as stack:
+        yield Site(stack, tmp_path, 1, prefixes=("debezium", "output"))
+
+
+def example(site: Site, name: str) -> tuple[str, ...]:
     [source] = (EXAMPLES / name).glob("*.java")
-    return (*java(name), str(source))
+    (site.folder / source.name).write_text(java_with_login(source.read_text()))
+    return (*java(name), source.name)
 
 
 def test_streams_counts_exactly_once_while_brokers_die(cluster: Site) -> None:
-    cluster.start(*example("streams"), cluster.kafka)
+    cluster.start(*example(cluster, "streams"), cluster.kafka)
     cluster.kill_each_broker(lambda: cluster.feed_until_caught_up(cluster.feed))
     cluster.expect([f"{value[-1]}={int(value) // 10 + 1}" for value in cluster.fed])
 
@@ -156,16 +169,17 @@ def test_debezium_resumes_at_the_position_in_its_topic(single: Site, postgres: s
         return [(each["op"], each["after"]["id"]) for each in map(json.loads, single.output())]
 
     execute("create table orders (id int primary key, paid bool); insert into orders values (1)")
-    engine = single.start(*example("debezium"), single.kafka, postgres)
+    engine = single.start(*example(single, "debezium"), single.kafka, postgres)
     single.wait(changes, "the snapshot")
     execute("insert into orders values (2)")
-    with Consumer(single.native, "debezium-offsets", start="earliest") as positions:
+    topic = "debezium-offsets"
+    with Consumer(single.native, topic, start="earliest", security=single.team) as positions:
         single.wait(
             lambda: any(b"lsn_proc" in (one.value or b"") for one in positions.poll(timeout=1)),
             "a position behind the snapshot",
         )
     engine.kill()
     execute("update orders set paid = true where id = 1")
-    single.start(*example("debezium"), single.kafka, postgres)
+    single.start(*example(single, "debezium"), single.kafka, postgres)
     single.wait(lambda: ("u", 1) in changes(), "the update")
     assert list(dict.fromkeys(changes())) == [("r", 1), ("c", 2), ("u", 1)], "no second snapshot"

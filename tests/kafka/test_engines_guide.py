@@ -28,10 +28,12 @@ from tests.kafka.engines import (
     start_spark,
 )
 from tests.support.postgres import Postgres, find_programs
+from tests.support.teams import add_printed_grants
 
 pytestmark = pytest.mark.timeout(3600)
 
 CHANGES = "shop.public.orders"
+PREFIXES = ("orders", "large-orders", "current-orders", "shop.", "spark-", "flink", "clickhouse-")
 INDIA = timezone(timedelta(hours=5, minutes=30))
 FIELDS = ("total", "due_day", "due_time", "printed", "paid", "note")
 ROWS = [
@@ -91,16 +93,19 @@ def shop(tmp_path_factory):
     if not find_programs():
         pytest.skip("PostgreSQL is not installed")
     with ExitStack() as stack:
-        site = Site(stack, tmp_path_factory.mktemp("engines"), 1, "--default-partitions", "3")
+        folder = tmp_path_factory.mktemp("engines")
+        site = Site(stack, folder, 1, "--default-partitions", "3", prefixes=PREFIXES)
         url = stack.enter_context(Postgres()).url()
         database = stack.enter_context(psycopg.connect(url, autocommit=True, row_factory=dict_row))
         database.execute(*blocks("Prepare the topics", "sql"))
         insert(database, rows(1))
         (site.folder / "connect.toml").write_text(*blocks("Prepare the topics", "toml"))
+        stack.enter_context(pytest.MonkeyPatch.context()).setenv("SHOP_URL", url)
+        add_printed_grants(site.admin, folder / "connect.toml", site.native[0])
         connect = "-m", "streambus_client", "-b", *site.native, "connect", "run", "connect.toml"
-        source = site.start("env", f"SHOP_URL={url}", sys.executable, *connect)
+        source = site.start(sys.executable, *connect)
         site.wait(lambda: CHANGES in [x.name for x in site.admin.list_topics()], "the topic")
-        with Consumer(site.native, CHANGES, start="earliest") as consumer:
+        with Consumer(site.native, CHANGES, start="earliest", security=site.team) as consumer:
             changes = []
 
             def count(operation):
@@ -129,7 +134,7 @@ def running(request, engine, start, partitioner, sent):
         guide = prepare_topics(site, partitioner)
         for topic in (guide.orders, guide.large_orders, guide.current_orders):
             stack.callback(site.admin.delete_topic, topic)
-        with Producer(site.native) as producer:
+        with Producer(site.native, security=site.team) as producer:
             for row in sent:
                 producer.send(guide.orders, guide.Order(**row), key=str(row["id"]))
         job = start(site)
@@ -151,7 +156,8 @@ def notes(latest):
 def check_topic(site, guide, topic, expected):
     """These are the last values of the keys, each in the partition of a native producer."""
     latest, partitions = {}, {}
-    with Consumer(site.native, topic, start="earliest", isolation="committed") as consumer:
+    options = {"start": "earliest", "isolation": "committed", "security": site.team}
+    with Consumer(site.native, topic, **options) as consumer:
 
         def is_complete():
             for record in consumer.poll(timeout=0.1):
@@ -161,7 +167,7 @@ def check_topic(site, guide, topic, expected):
 
         site.wait(is_complete, topic.name)
     assert latest == expected
-    with Producer(site.native) as producer:
+    with Producer(site.native, security=site.team) as producer:
         native = {key: producer.send(topic, guide.order, key=key).partition for key in partitions}
     assert partitions == native
 

@@ -24,6 +24,14 @@ def prefix_grants(*prefixes):
     return [f"{kind}{prefix}*" for prefix in prefixes for kind in kinds]
 
 
+def migration_grants(topics, groups):
+    """The grants that the migration guide lists for its commands, other than `acls` and `users`."""
+    rights = ("read", "write", "manage")
+    on_topics = [f"{right} {each}" for each in (*topics, "_migration") for right in rights]
+    on_groups = [f"manage group:{each}" for each in groups]
+    return ["operate", "read group:streambus-migrate", *on_topics, *on_groups]
+
+
 def log_in(patch, security):
     """Make these credentials the profile of commands and child processes."""
     patch.setenv("STREAMBUS_PROFILE", str(security.authority.parent))

@@ -44,6 +44,7 @@ from tests.migrate.cluster import run
 from tests.migrate.drill.guide import commands
 from tests.support.kafka import KafkaBroker
 from tests.support.ports import free_ports
+from tests.support.teams import log_in, migration_grants
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.timeout(900)
@@ -211,19 +212,22 @@ def fill_kafka(root):
     wait_until(lambda: len(root.quotas()) == len(QUOTAS))
 
 
-def follow_the_guide(source, target, admin):
+def follow_the_guide(source, target, admin, certificates, monkeypatch):
     """Run the guide's commands up to the cutover; return the output of each."""
     steps = "\n".join(commands("Copy", "ACLs, quotas and users", "Verify", "Cutover"))
     steps = steps.replace("kafka:9092", f"{source} --topic logs --topic orders")
     Path("kafka.properties").write_text(_LOGIN)
-    said = {}
+    said, users = {}, {each: certificates.user(each) for each in ("admin", "team")}
+    admin.alter_grants("team", add=(grants := migration_grants(["logs", "orders"], ["billing"])))
     for line in re.findall(r"streambus migrate (.*)", steps.replace("streambus:9092", target)):
         command = shlex.split(line)
+        log_in(monkeypatch, users["admin" if command[0] in ("acls", "users") else "team"])
         if command[0] == "users":
             assert f"streambus user add {READER}" in run(*command, code=7)
             for user in USERS:
                 admin.add_user(user, PASSWORD)
         said[command[0]] = run(*command)
+    admin.alter_grants("team", remove=grants)  # Kafka's clients would list them as ACLs
     return said
 
 
@@ -234,7 +238,6 @@ def test_each_user_has_the_same_permissions_after_the_migration(version, tmp_pat
     listener = {"kafka_listen": "127.0.0.1:0", "kafka_sasl_plaintext": True}
     config = config_for(tmp_path / "target", security=certificates.broker(1), **listener)
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setenv("STREAMBUS_PROFILE", str(tmp_path / "user-admin"))
     with (
         KafkaBroker(tmp_path, _SETTINGS.format(address=source, logins=logins), version) as old,
         EmbeddedBroker(config) as new,
@@ -242,7 +245,7 @@ def test_each_user_has_the_same_permissions_after_the_migration(version, tmp_pat
         Admin(new.address, security=profile) as admin,
     ):
         fill_kafka(old_root)
-        said = follow_the_guide(source, new.address, admin)
+        said = follow_the_guide(source, new.address, admin, certificates, monkeypatch)
         assert "orders: 20 records are the same" in said["cutover"]
         assert "group billing moved" in said["cutover"]
         with Client(new.kafka_address, profile.context()) as new_root:
