@@ -21,6 +21,7 @@ from tests.links.test_processes import patiently
 from tests.repository.conftest import ROOT
 from tests.repository.test_command_guide import run_line
 from tests.support.command_line import streambus
+from tests.support.teams import log_in, prefix_grants
 from tests.support.waiting import wait_until
 
 GUIDE = (ROOT / "docs/operations/links.md").read_text(encoding="utf-8")
@@ -35,10 +36,19 @@ def in_empty_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
 
 
-def test_failover_and_failback() -> None:
-    with EmbeddedBroker(EAST) as east, EmbeddedBroker(WEST) as west:
+def test_failover_and_failback(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    certificates = Certificates(tmp_path / "certificates")
+    root, team = certificates.user("admin"), certificates.user("team")
+    secured = (replace(each, security=certificates.broker(1)) for each in (EAST, WEST))
+    with EmbeddedBroker(next(secured)) as east, EmbeddedBroker(next(secured)) as west:
+        for name, broker in (("east", east), ("west", west)):
+            shutil.copytree(root.authority.parent, f"{name}/link-profiles/other")
+            with Admin(broker.address, security=root) as admin:
+                admin.alter_grants("team", add=prefix_grants("orders", "billing"))
         printed = []
-        for line in (each for each in LINES if " -b $" in each):
+        for written in (each for each in LINES if " -b $" in each):
+            log_in(monkeypatch, root if " link " in written else team)
+            line = written.replace(" --from ", " --source-profile other --from ")
             done = run_line(line.replace("$EAST", east.address).replace("$WEST", west.address), "")
             if " consume " in line:
                 printed.append(" ".join(done.stdout.decode().split()))

@@ -18,6 +18,7 @@ from tests.queues.raw import DAY_MS, REJECT, RELEASE, Member
 from tests.repository.conftest import ROOT
 from tests.repository.test_command_guide import run_line
 from tests.support.command_line import streambus
+from tests.support.teams import Team
 from tests.support.waiting import wait_until
 
 GUIDE = (ROOT / "docs/operations/queues.md").read_text(encoding="utf-8")
@@ -61,7 +62,28 @@ def test_purge_announces_and_counts_the_jobs_that_it_discards(broker):
         wait_until(lambda: admin.describe_queue("mail").expired == 5)
 
 
-def test_commands_show_and_change_a_queue(broker):
+@pytest.fixture
+def team():
+    """Like `broker`, but secured, and with a user who has grants on the guide's names alone."""
+    with Team("jobs", "mail") as team:
+        run_line(CREATE, team.address)
+        with Producer(team.address, security=team.security) as producer:
+            for _ in range(3):
+                producer.send("jobs", b"job")
+            with QueueConsumer(team.address, "jobs", group="mail", security=team.security) as queue:
+                queue.release(next(queue), delay_ms=DAY_MS)
+                for _ in range(2):
+                    queue.reject(next(queue))
+            for _ in range(4):
+                producer.send("jobs", b"job")
+        team.records("jobs.dead", count=2)
+        wait_until(lambda: team.admin.describe_queue("mail").dead == 2)
+        yield team
+
+
+def test_commands_show_and_change_a_queue(team):
+    broker = team.broker
+
     def run(words):
         done = run_line(f"streambus group {words}", broker.address)
         return " ".join((done.stdout + done.stderr).decode().split())

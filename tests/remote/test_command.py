@@ -14,6 +14,7 @@ from streambus_client import Admin, Producer
 from tests.remote.support import SETTINGS, TIERED
 from tests.repository.conftest import ROOT
 from tests.support.command_line import streambus
+from tests.support.teams import Team, log_in
 from tests.support.waiting import wait_until
 
 
@@ -120,9 +121,10 @@ def test_a_store_with_records_cannot_be_left(site, tmp_path):
     assert not list(tmp_path.iterdir())
 
 
-def test_bad_locations_are_refused_and_the_guide_runs(tmp_path):
+def test_bad_locations_are_refused_and_the_guide_runs(tmp_path, monkeypatch):
     guide = (ROOT / "docs/operations/tiered-storage.md").read_text(encoding="utf-8")
-    with EmbeddedBroker() as broker:
+    with Team("events") as broker, monkeypatch.context() as patch:
+        log_in(patch, broker.root)
         for url in ("''", "relative", "ftp://host/x", tmp_path / "absent"):
             assert "cannot start" in run(broker, f"tier start {url}", 1)
         for command in ("status", "verify"):
@@ -130,6 +132,7 @@ def test_bad_locations_are_refused_and_the_guide_runs(tmp_path):
         lines = re.findall(r"(?m)^streambus ([^#\n]+)", guide)
         assert len(lines) >= 5
         for line in lines:
+            log_in(patch, broker.root if line.startswith("tier ") else broker.security)
             run(broker, line.replace("/mnt/tier", str(tmp_path)))
 
 

@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from streambus_broker import EmbeddedBroker
 from tests.repository.conftest import ROOT
 from tests.support.teams import Team, with_login
 
@@ -66,10 +65,6 @@ def test_guide_runs(path: Path, tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("path", WITH_BROKER, ids=lambda path: path.stem)
 def test_guide_runs_against_a_broker(path: Path, tmp_path: Path) -> None:
-    if path.parent.name in ("kafka", "operations"):  # other clients, or an operator's profiles
-        with EmbeddedBroker() as broker:
-            run(program(path).replace(ADDRESS, broker.address), tmp_path)
-        return
     with Team(*PREFIXES) as team:
         run(with_login(program(path).replace(ADDRESS, team.address)), tmp_path)
 

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from streambus_broker import BrokerConfig, EmbeddedBroker
+from streambus_broker import EmbeddedBroker
 from streambus_broker.http.cluster_health import cluster_health, health_metrics
 from streambus_broker.http.metrics import backup, security
 from streambus_broker.http.metrics.broker import Metrics
@@ -24,6 +24,7 @@ from streambus_client import Admin, Producer
 from streambus_connect._runtime.metrics import render_metrics
 from tests.repository.conftest import ROOT
 from tests.support.command_line import streambus
+from tests.support.teams import Team
 from tools import monitoring_files
 from tools.monitoring_table import TABLE
 
@@ -225,12 +226,12 @@ def test_the_commands_of_the_guide_run(tmp_path: Path, monkeypatch: pytest.Monke
     lines = re.findall(r"^streambus (?:top|diagnose).*$", guide, re.MULTILINE)
     assert len(lines) == 2
     monkeypatch.chdir(tmp_path)
-    config = BrokerConfig(data_dir="data", listen="127.0.0.1:0", http="127.0.0.1:0")
     for file in ("broker.log", "broker.toml"):
         (tmp_path / file).touch()
-    with EmbeddedBroker(config) as running:
-        assert running.broker is not None
+    with Team("orders", http="127.0.0.1:0") as running:
         for line in lines:
+            if "diagnose" in line:
+                running.grant("monitor")
             here = line.replace("127.0.0.1:9192", str(running.broker.http_address))
             here = re.sub(r" /\S+/", " ", here)  # files are in this directory
             done = streambus(*shlex.split(here)[1:], address=running.address)
