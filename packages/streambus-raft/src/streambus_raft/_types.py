@@ -34,7 +34,7 @@ class Dice(Protocol):
 
 
 class Role(IntEnum):
-    """A node's current role; ``docs/design/raft.md`` has the transitions."""
+    """A node's current role."""
 
     FOLLOWER = 0
     PRE_CANDIDATE = 1
