@@ -117,7 +117,7 @@ def test_short_turns_are_bounded_in_an_iteration(loop, cost_s, steps):
     at_once = [loop.request(flow, cost_s) for flow in flows]
     assert at_once.index(False) in range(steps, steps + 3)  # a long step may have been a pause
     assert not any(at_once[steps + 2 :])
-    assert flows[0].credit_s == credit_s
+    assert flows[0].credit_s == pytest.approx(credit_s - cost_s * (cost_s > SHORT_STEP_S))
     assert flows[0].is_short == (cost_s < SHORT_STEP_S)
 
 
@@ -151,6 +151,56 @@ def test_short_flows_do_not_starve_a_heavy_flow(loop):
         send(flow)
     assert loop.run(1) < SHORT_ROUND_S + HEAVY_ROUND_S + 2 * TURN_S
     assert heavy.used_s > 0.08
+
+
+@pytest.mark.parametrize(("count", "share"), [(40, 0), (150, 2 / 3), (400, 1)])
+def test_a_crowd_of_short_flows_counts_as_saturation_even_if_none_queues(loop, count, share):
+    flows, began_s = loop.short_flows(count), loop.now_s
+    for _ in range(100):
+        for flow in flows:
+            if not flow.waiting:
+                loop.request(flow, 0.0001)
+        loop.iterate()
+    busy_s = loop.now_s - began_s
+    loop.run(0.05)
+    total_s = loop.scheduler.saturation.total_s(loop.now_s + 60)
+    assert total_s / busy_s == pytest.approx(share, abs=0.02)
+
+
+def test_short_turns_do_not_make_the_long_ones_between_them_free(loop):
+    def send(index):
+        cost_s = 0.000_05 if index % 5 else 0.01
+        loop.request(mixed, cost_s, partial(loop.call_soon, partial(send, index + 1)))
+
+    mixed, heavy = Flow(), [loop.flood(0.001) for _ in range(20)]
+    send(0)
+    loop.run(5)
+    assert mixed.used_s < 1.5 * heavy[0].used_s
+
+
+def test_a_pause_in_a_free_turn_costs_little_credit(loop):
+    [flow] = loop.short_flows(1)
+    loop.request(flow, 0.5, lambda: setattr(loop, "paused_s", 0.5))
+    assert flow.is_light
+    assert not flow.is_short
+
+
+def test_a_quiet_short_flow_earns_the_turns_for_which_it_waits(loop):
+    [flow] = loop.short_flows(1)
+    for _ in range(200):
+        loop.scheduler.defer(flow, lambda: setattr(loop, "now_s", loop.now_s + 0.0002))
+        loop.iterate()
+        loop.now_s += 0.02
+    assert flow.credit_s > TURN_S
+
+
+def test_a_flow_that_becomes_short_after_a_burst_is_light(loop):
+    flow = Flow()
+    for cost_s in [0.002] * 30 + [0.0001] * 5:
+        loop.latency_s(flow, cost_s)
+        loop.iterate()
+    assert flow.credit_s < 0
+    assert flow.is_light  # so its small requests need not wait for a slow follower
 
 
 def test_an_iteration_is_bounded_and_the_backlog_counts_as_saturation(loop):

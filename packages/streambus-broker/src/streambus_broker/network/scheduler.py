@@ -6,7 +6,7 @@ is one connection's work. It runs in *turns*: for `TURN_S`, or for one step that
 Rules:
 
 - A flow is *short* while its turns are so short that queueing would cost about as much. It passes
-  all other flows. Unless it has to wait, its turns are *free*: it neither earns nor pays.
+  all other flows. Its turns are *free*, unless they have waited or turn out to be long.
 - Any other flow pays from its credit. It is *light* while it has credit, and else *heavy*.
 - A flow earns credit slowly while it is idle, and `TURN_S` for each pass through the heavy queue.
 - Each class has its own time in a loop iteration, so none starves another. They are served in
@@ -101,7 +101,7 @@ class Flow:
     @property
     def is_light(self) -> bool:
         """Whether it is served before the flows that have used up their credit."""
-        return self.credit_s > 0
+        return self.credit_s > 0 or self.is_short  # free turns do not repay a debt
 
     def take_used_s(self) -> float:
         """Return the time that it has used, and count from zero again."""
@@ -141,7 +141,8 @@ class FairScheduler:
         after_turn: Called after each turn that had to wait.
         is_contended: Whether a round is scheduled, because flows wait or have used half a turn.
         waiting_count: The number of flows that wait for a turn.
-        saturation: Runs while any flow waits for a turn, on the clock of ``steady_s``.
+        saturation: Runs while requests wait, on the clock of ``steady_s``. They wait for a turn, or
+            in their sockets once short flows have used `LIGHT_ROUND_S` of a loop iteration.
     """
 
     def __init__(
@@ -210,7 +211,9 @@ class FairScheduler:
             flow.used_s += took_s
             if took_s > flow.turn_s:
                 flow.turn_s = min(took_s, TURN_S)  # the rest may be a pause of the process
-                flow.is_short, took_s = took_s < SHORT_STEP_S, min(took_s, LIGHT_ROUND_S)
+                if took_s >= SHORT_STEP_S:
+                    flow.credit_s -= self._without_pauses_s(took_s)
+                    flow.is_short, took_s = False, min(took_s, LIGHT_ROUND_S)
             self._short.spent_s += took_s
             if self._short.spent_s > self._free_s_max:
                 self._schedule()
@@ -291,11 +294,14 @@ class FairScheduler:
         self.end()
         self._turn, self._paid_until_s = turn, self.steady_s()
 
+    def _without_pauses_s(self, took_s: float) -> float:
+        """A wait for the CPU or the interpreter lock must not make a flow heavy."""
+        return min(took_s, max(self._cpu_s() - self._cpu_mark_s, TURN_S / 2))
+
     def _pay(self, flow: Flow, chosen: _Class, took_s: float) -> None:
         chosen.spent_s += took_s
         if took_s > TURN_S and chosen is not self._heavy:
-            # A wait for the CPU or the interpreter lock must not make a flow heavy.
-            took_s = min(took_s, max(self._cpu_s() - self._cpu_mark_s, TURN_S / 2))
+            took_s = self._without_pauses_s(took_s)
         flow.used_s += took_s
         flow.turn_s += took_s / 2  # each new turn halves the average
         flow.is_short = flow.turn_s < SHORT_STEP_S and not flow.task_s
@@ -312,6 +318,7 @@ class FairScheduler:
         usual_s = light[-1][2].turn_s if light else 0.0
         overtaken_s = length * (flow.turn_s - usual_s) if usual_s else 0.0
         if flow.is_short:
+            flow.earn((now_s - flow.idle_since_s) * _IDLE_SHARE)
             heappush(self._short.queue, (0.0, next(self._arrivals), flow))
             self._has_room = False
         elif flow.is_light and overtaken_s <= (len(heavy) + 1) * _HEAVY_WAIT_S:
@@ -328,8 +335,11 @@ class FairScheduler:
     def _schedule(self) -> None:
         self._has_room = not self._short.queue and self._short.spent_s < SHORT_ROUND_S
         if not self.is_contended:
-            self.is_contended, self._free_s_max = True, SHORT_ROUND_S
+            self.is_contended, self._free_s_max = True, LIGHT_ROUND_S
             self._loop.call_soon(self._run_round)
+        if self._short.spent_s > LIGHT_ROUND_S:
+            self._free_s_max = SHORT_ROUND_S
+            self.saturation.update(self.steady_s(), is_waiting=True)
 
     def _run_round(self) -> None:
         """Renew the time of each class, and give turns to the flows that wait."""
@@ -338,6 +348,8 @@ class FairScheduler:
         heavy.limit_s = HEAVY_ROUND_S
         if self.waiting_count >= _CROWD_FLOWS:
             heavy.limit_s += max(HEAVY_ROUND_S - light.spent_s, 0.0)
+        if self._free_s_max > LIGHT_ROUND_S and not self.waiting_count:  # see `_schedule`
+            self.saturation.update(self.steady_s(), is_waiting=False)
         short.spent_s = light.spent_s = heavy.spent_s = 0.0
         self._free_s_max = _UNCONTENDED_S
         if not self.waiting_count:
