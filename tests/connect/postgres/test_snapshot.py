@@ -135,6 +135,18 @@ def test_locked_table_lets_the_others_copy_and_stream(copying, monkeypatch):
     assert ids(copying.take(10)) == list(range(1, 11))
 
 
+def test_stream_has_a_turn_between_many_locked_tables(shop, monkeypatch):
+    monkeypatch.setattr(reader, "_TURN_FAILURES", 2)
+    shop.sql(*(f"create table {x} (id int primary key)" for x in "abcdef"))
+    shop.sql("insert into a values (0)")
+    assert ids(shop.open().take(1)) == [0]
+    with shop.connect() as migration:
+        migration.execute("lock table b, c, d, e, f")
+        shop.sql("insert into a values (1)")
+        assert ids(shop.take(1)) == [1]
+        assert set(shop.source._reader.members.failures) == {"public.b", "public.c"}
+
+
 def test_copy_that_keeps_failing_is_paused_and_continues_after_its_remedy(shop):
     shop.sql(TABLE, ROWS, "create table z (id int primary key); insert into z values (20)")
     shop.sql("create role copier login replication; grant select on t, z to copier")
