@@ -1,10 +1,13 @@
 """A sink that starts while a partition is offline writes the others, and that one later."""
 
+import msgspec
 import pytest
 
 from streambus_broker import EmbeddedBroker
 from streambus_client import TopicPartition
+from streambus_connect._rows.tables import TableId
 from streambus_connect._runtime.checkpoints import checkpoint_topic
+from streambus_connect._runtime.markers import MARKER_TOPIC, Marker, MarkerReader, marker_topics
 from tests.connect.events import SINK, Events, numbers
 from tests.connect.pipeline import Pipeline
 from tests.connect.test_sink_runtime import ORDERED
@@ -35,6 +38,30 @@ def test_a_restarted_sink_does_not_wait_for_an_offline_partition(tmp_path):
             running.wait_for_records(2)
             running.stop()
     assert sorted(events.values()) == numbers(4)
+
+
+@pytest.mark.parametrize("offline", [MARKER_TOPIC, marker_topics("shop.t")[0]])
+def test_an_offline_marker_topic_may_hide_a_second_source(offline, tmp_path):
+    with EmbeddedBroker() as first, Pipeline(first, tmp_path) as pipeline:
+        admin = pipeline.admin
+        for name, place in (("east", marker_topics("shop.t")[1]), ("west", offline)):
+            admin.create_topic(place, partitions=1, replication_factor=1)
+            marker = Marker(connector=name, topic="shop.t", table=TableId("a", "b", "c"))
+            pipeline.producer.send(place, msgspec.json.encode(marker), key=f"{name}/shop.t")
+        second = {"node_id": 2, "join": first.address, "data_dir": str(tmp_path / "second")}
+        with EmbeddedBroker(**second):
+            wait_until(lambda: len(first.broker.node.state.live_brokers) == 2)
+            admin.reassign({TopicPartition(offline, 0): (2,)})
+            wait_until(lambda: admin.describe_topic(offline).partitions[0].replicas == (2,))
+        wait_until(lambda: first.broker.node.state.topics[offline].partitions[0].leader < 0)
+        sink = pipeline.sink(type="delta", path="lake", mode="cdc", topics=["shop.t"])
+        reader = MarkerReader(pipeline.task(sink))
+        reader.refresh()
+        assert [each.connector for each in reader.by_topic["shop.t"]] == ["east"]
+        assert reader.unread("shop.t").problem == f"{offline} is unavailable"
+        with EmbeddedBroker(**second):
+            wait_until(reader.refresh)
+            assert (len(reader.by_topic["shop.t"]), reader.unread("shop.t")) == (2, None)
 
 
 def test_an_offline_partition_pauses_only_its_own_merged_topic(tmp_path):

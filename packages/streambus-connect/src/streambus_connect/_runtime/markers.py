@@ -33,6 +33,7 @@ from streambus_connect._config.options import (
     SourceOptions,
     is_topic_name,
 )
+from streambus_connect._plugin import Finding
 from streambus_connect._rows.definitions import TableDefinition  # noqa: TC001 - for msgspec
 from streambus_connect._rows.tables import SnapshotEvents, TableId, TableSource, snapshot_remedy
 from streambus_connect._runtime.cluster import available_offsets, ensure_topic, retained_offsets
@@ -182,6 +183,7 @@ class MarkerReader:
         self._offsets = {MARKER_TOPIC: 0}  # of the marker topics that are read
         self._markers: dict[tuple[str, bytes | None], Marker | None] = {}
         self._retry_at: dict[str, float] = {}  # of the denied marker topics
+        self._unavailable: set[str] = set()  # the marker topics that had no leader last time
         self._discover_at = 0.0
         self._received: set[str] = set()
         self._checked: set[str] = set()
@@ -215,8 +217,11 @@ class MarkerReader:
     def _advance(self, topic: str) -> bool:
         """Read a marker topic to its end; return whether it has grown, or is now denied."""
         where, offset = TopicPartition(topic, 0), self._offsets[topic]
+        self._unavailable.discard(topic)
         try:
             offsets = available_offsets(self._task.admin, topic)[where]
+            if offsets is None:
+                self._unavailable.add(topic)
             if offsets is None or offsets.stop == offset:
                 return False
             first = offset if offset in offsets else offsets.start
@@ -291,16 +296,19 @@ class MarkerReader:
         admin = self._task.admin
         return _read_denial(admin, marker_topic(admin, topic, "read"), *marker_topics(topic))
 
-    def unread(self, topic: str) -> str | None:
+    def unread(self, topic: str) -> Finding | None:
         """Why a further source of a topic may be unknown. The next `refresh` looks for it again."""
         places = set(marker_topics(topic))
+        if offline := min(self._unavailable & {MARKER_TOPIC, *places}, default=None):
+            remedy = f"start its brokers, which `streambus topic describe {offline}` lists"
+            return Finding(f"{offline} is unavailable", remedy)
         if places.isdisjoint(self._offsets):
             return None  # `check_grants` covers a sink that is still on the shared topic
         if error := self.hidden(topic):
-            return str(error)
+            return Finding(str(error), "add the grants that `check` prints")
         if missed := (places & visible_topics(self._task.admin)) - self._offsets.keys():
             self._retry_at, self._discover_at = {}, 0
-            return f"{min(missed)} has not been read yet"
+            return Finding(f"{min(missed)} has not been read yet", "wait, or follow `check`")
         return None
 
     def remedy(self, topic: str) -> str | None:

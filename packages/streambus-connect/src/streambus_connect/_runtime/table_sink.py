@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
     from streambus_client import Producer, RecordColumns
     from streambus_connect._config.options import BatchSinkOptions
-    from streambus_connect._plugin import Positions
+    from streambus_connect._plugin import Finding, Positions
     from streambus_connect._rows.tables import TableSink
     from streambus_connect._runtime.coverage import Missed
     from streambus_connect._runtime.task import Task
@@ -261,12 +261,14 @@ class TableAttempt(OrderedAttempt):
             if state := self._migrate(topic, {x: stored[x] for x in positions if x in stored}):
                 self._pause_briefly(state)
 
-    def _pause_for_markers(self, topic: str, unread: str | None) -> bool:
+    def _pause_for_markers(self, topic: str, unread: Finding | None) -> bool:
         """A snapshot must not remove the rows of a source whose marker the sink has not read."""
         if unread:
             del self._reviewed[topic]
-            problem = f"the outdated rows of {topic} may be those of another source: {unread}"
-            remedy = "add the grants that `check` prints; the sink tries again"
+            problem = (
+                f"the outdated rows of {topic} may be those of another source: {unread.problem}"
+            )
+            remedy = f"{unread.remedy}; the sink tries again"
             self._pause_briefly(TableState(topic, "paused", "markers", problem, remedy))
         elif (state := self._task.paused_topics.get(topic)) and state.reason == "markers":
             del self._task.paused_topics[topic]
