@@ -22,6 +22,7 @@ from tests.migrate.drill.clusters import PASSWORD, Endpoint, secured_brokers, se
 from tests.migrate.drill.guide import PROPERTIES, REGISTRY_OPTIONS, Shell, commands
 from tests.migrate.drill.shop import INPUTS, Shop
 from tests.support.kafka import FRUGAL_JVM, jars
+from tests.support.teams import migration_grants
 from tests.support.waiting import wait_until
 
 pytestmark = [
@@ -30,6 +31,18 @@ pytestmark = [
 ]
 HISTORY_BYTES = int(1e9 * float(os.environ.get("STREAMBUS_TEST_HISTORY_GB", "5")))
 PYTHON = Path(os.environ.get("STREAMBUS_TEST_PYTHON", sys.executable))
+
+
+def add_team(shell, admin):
+    """Give the commands a user with the guide's grants. Only ``as_admin`` runs others."""
+    shell.run("streambus user add team -b streambus:9092 --profile ./team")
+    topics, groups = ["orders", "payments", "totals", "sums-*"], ["billing", "sums", "ledger"]
+    admin.alter_grants("team", add=migration_grants(topics, groups))
+    return str(Path("team").absolute())
+
+
+def as_admin(line):
+    return f"env STREAMBUS_PROFILE=target/admin {line}"
 
 
 def prepare(kafka, kafka_admin, target):
@@ -61,10 +74,11 @@ def copy_cluster(shell, admin):
     assert {len(each.replicas) for each in admin.describe_topic("payments").partitions} == {3}
     shell.kill_and_repeat(copy, has_copied_some)
     acls, quotas, users = commands("ACLs, quotas and users")
-    shell.run(status, acls, quotas)
-    for line in re.findall(r"streambus user add \w+", shell.run(users, code=7)):
-        shell.run(f"{line} -b streambus:9092 --password-file password")
-    shell.run(users, *commands("Schemas"))
+    shell.run(status, as_admin(acls), quotas)
+    for line in re.findall(r"streambus user add \w+", shell.run(as_admin(users), code=7)):
+        shell.run(as_admin(f"{line} -b streambus:9092 --password-file password"))
+    *grants, schemas = commands("Schemas")
+    shell.run(*map(as_admin, [users, *grants]), schemas)
 
 
 @contextmanager
@@ -108,6 +122,7 @@ def test_cutover_rollback_and_cutover_keep_each_record_once(tmp_path, monkeypatc
         monkeypatch.setenv("STREAMBUS_PROFILE", str(Path(target.ca).parent))
         monkeypatch.setenv("SSL_CERT_FILE", target.ca)
         shell = prepare(kafka, kafka_admin, target)
+        monkeypatch.setenv("STREAMBUS_PROFILE", add_team(shell, admin))
         shop.write_history(kafka_admin, HISTORY_BYTES)
         shop.register_schema(kafka)
         with shop.consuming(kafka):
