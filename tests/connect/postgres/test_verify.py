@@ -11,10 +11,13 @@ import pytest
 from deltalake import DeltaTable, write_deltalake
 from psycopg.sql import quote
 
+from streambus_broker import EmbeddedBroker
+from streambus_client import TopicPartition
 from streambus_connect._commands import verification
 from streambus_connect._failure_points import intercepted
 from streambus_connect._rows import comparison
 from streambus_connect._runtime import source
+from streambus_connect._runtime.markers import MARKER_TOPIC
 from streambus_connect._verify import passes
 from tests.connect.commands import connect, paste, rows
 from tests.connect.postgres import samples
@@ -247,6 +250,27 @@ def test_repair_keeps_the_rows_of_tables_that_share_a_copy(copies):
         verify(copies, "--table", "public.t", "--repair", code=7)["copy", "t"]["reason"] == "shared"
     )
     assert verify(copies, "--table", "public.t", "--ignore-extra")["copy", "t"]["rows"] == 20
+    assert len(copies.rows("copy", "t")) == 21
+
+
+def test_repair_removes_no_row_while_a_marker_topic_is_offline(copies, streambus_broker, tmp_path):
+    del copies.settings["lake"]
+    copies.settings["copy"]["exclusive"] = True
+    copies.both(TABLE)
+    copies.sql(FILL)
+    copies.settle("t")
+    verify(copies)  # the snapshot has ended, so the source writes no further marker
+    copies.sql("insert into copy.t values (99)")
+    admin, offline = copies.pipeline.admin, MARKER_TOPIC
+    second = {"node_id": 2, "join": streambus_broker.address, "data_dir": str(tmp_path / "second")}
+    state = streambus_broker.broker.node.state
+    with EmbeddedBroker(**second):
+        wait_until(lambda: len(state.live_brokers) == 2)
+        admin.reassign({TopicPartition(offline, 0): (2,)})
+        wait_until(lambda: admin.describe_topic(offline).partitions[0].replicas == (2,))
+    wait_until(lambda: state.topics[offline].partitions[0].leader < 0)
+    result = verify(copies, "--repair", code=8)["copy", "t"]
+    assert f"{offline} is unavailable" in result["problem"]
     assert len(copies.rows("copy", "t")) == 21
 
 

@@ -24,6 +24,7 @@ from streambus_connect._commands.output import (
 )
 from streambus_connect._commands.statuses import current_statuses, read_reports
 from streambus_connect._config.options import SinkOptions, SourceOptions
+from streambus_connect._plugin import Finding
 from streambus_connect._runtime.checkpoints import stored_position
 from streambus_connect._runtime.markers import MarkerReader
 from streambus_connect._runtime.progress import input_topics, require_visible_inputs
@@ -90,7 +91,9 @@ def _mark_shared(task: Task, pairs: list[Pair]) -> None:
         with pair.step():
             names[pair] = pair.sink.describe_copy(pair.topic, pair.table).name
             pair.is_shared = pair.sink.shares_copy(pair.topic)
-            pair.denial = markers.hidden(pair.topic)
+            pair.unread = markers.unread(pair.topic)
+            if denial := markers.hidden(pair.topic):
+                pair.unread = Finding(str(denial), "add that grant")
     counts = Counter(names.values())
     for pair in pairs:
         pair.is_shared |= (

@@ -21,6 +21,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from streambus_client import RecordColumns, TopicPartition
+    from streambus_connect._plugin import Finding
     from streambus_connect._rows.comparison import ComparedSink, Digest, SourceTable
     from streambus_connect._runtime.task import Task
 
@@ -45,7 +46,7 @@ class Pair:
         ignores_extra: Whether the copy is meant to have rows that the source lacks.
         keeps_rows: Whether a pass stores the source's rows of the last pass's differences.
         is_shared: Whether other tables are written to the same copy.
-        denial: The missing grant without which other sources of the topic would go unnoticed.
+        unread: Why other sources of the topic may go unnoticed.
         starts: Where the topic ended at step 1.
         failure: Why the pass has ended for this pair.
         doubt: Why a suspect may be no difference.
@@ -59,7 +60,7 @@ class Pair:
         self.table, self.topic, self.task, self.sink = table, topic, task, sink
         self.result = Result(source=source, table=table.name, sink=task.connector.name)
         self.ignores_extra = self.keeps_rows = self.is_shared = False
-        self.denial: NotAllowedError | None = None
+        self.unread: Finding | None = None
         self.has_envelopes = sink.settings.mode == "cdc"
         self.starts: dict[TopicPartition, int] = {}
         self.failure: Obstacle | None = None

@@ -119,9 +119,9 @@ class Passes:
             problem = f"cannot repair all rows: {refusal or 'their values may not fit the columns'}"
             snapshot = snapshot_remedy(self._task.context, [pair.table.name])
             return Obstacle("refused", problem, f"fix the destination and {AGAIN}, or {snapshot}")
-        if pair.denial:
-            problem = f"the extra rows may be those of another source: {pair.denial}"
-            return Obstacle("others", problem, f"add that grant, and {AGAIN}")
+        if pair.unread:
+            problem = f"the extra rows may be those of another source: {pair.unread.problem}"
+            return Obstacle("others", problem, f"{pair.unread.remedy}, and {AGAIN}")
         remedy = f"if it has no other writer, set exclusive = true and run {self._command(pair)}"
         problem = f"{pair.copy.name} has rows that may belong to another writer"
         return Obstacle("others", problem, f"{remedy}; otherwise pass --ignore-extra")

@@ -50,7 +50,7 @@ class Repair:
     def run(self) -> None:
         """Apply the rules. Only another pass can tell whether the copy is equal afterwards."""
         pair = self._pair
-        if not (pair.is_shared or pair.denial) and self._execute(_SURPLUS).fetchone():
+        if not (pair.is_shared or pair.unread) and self._execute(_SURPLUS).fetchone():
             self._find_owned()
         for query in (_REMOVALS, _WRITES):
             deadline = time.monotonic() + self._wait_s
