@@ -91,12 +91,12 @@ def fetch_waiting_for_its_turn(site, topic):
         assert client.call(p.HealthRequest()).live
         [wait] = node.waits.by_partition[node.logs[topic, 0].partition_id]
         flow = wait.wake.__self__._call.connection.flow
-        node.loop.call_soon_threadsafe(setattr, flow, "credit_s", -1e9)
-        node.loop.call_soon_threadsafe(node.server.scheduler.defer, flow, bool)
+        flow.waiting.append(bool)  # later work waits behind it, but the flow is in no queue yet
         try:
             yield
+            wait_until(lambda: len(flow.waiting) > 1, "the fetch to wait for its turn")
         finally:
-            node.loop.call_soon_threadsafe(setattr, flow, "credit_s", 0)
+            node.loop.call_soon_threadsafe(node.server.scheduler._enqueue, flow)
         assert b"secret" not in payload(client.receive())
 
 
