@@ -140,6 +140,19 @@ def test_a_short_flow_passes_the_queues_but_not_another_short_flow(loop):
     assert not loop.request(second, 0.0001)
 
 
+def test_a_quiet_flow_overtakes_a_crowd_of_short_flows(loop):
+    def send(flow):
+        loop.request(flow, 0.0003, partial(loop.call_soon, partial(send, flow)))
+
+    quiet, *crowd = loop.short_flows(400)
+    for flow in crowd:
+        send(flow)
+    loop.run(1)
+    for _ in range(20):
+        loop.run(0.02)
+        assert loop.latency_s(quiet, 0.0001) < 0.001  # serving the crowd once takes 0.12 s
+
+
 def test_short_flows_do_not_starve_a_heavy_flow(loop):
     def send(flow):
         loop.request(flow, 0.0002, partial(loop.call_soon, partial(send, flow)))

@@ -11,8 +11,8 @@ Rules:
 - A flow earns credit slowly while it is idle, and `TURN_S` for each pass through the heavy queue.
 - Each class has its own time in a loop iteration, so none starves another. They are served in
   that order. Timers, tasks and socket reads run between two such rounds.
-- Among light flows, those with shorter turns go first. This covers the start of a burst, and a
-  crowd of connections that each use little time.
+- Among short flows, and among light ones, those with shorter turns go first. This covers the start
+  of a burst, and a crowd of connections that each use little time.
 - A light flow joins the heavy queue if it would wait less there, as the consumer of a crowd would.
 - A flow runs at once if its class has time left and no queue. So nothing waits below saturation.
 - Exempt flows, which belong to other brokers, never queue.
@@ -319,14 +319,14 @@ class FairScheduler:
         overtaken_s = length * (flow.turn_s - usual_s) if usual_s else 0.0
         if flow.is_short:
             flow.earn((now_s - flow.idle_since_s) * _IDLE_SHARE)
-            heappush(self._short.queue, (0.0, next(self._arrivals), flow))
-            self._has_room = False
+            queue, self._has_room = self._short.queue, False
         elif flow.is_light and overtaken_s <= (len(heavy) + 1) * _HEAVY_WAIT_S:
-            # It is due after a few rounds of its equals, so cheaper flows cannot starve it.
-            due_s = now_s + length * min(flow.turn_s, _DEBT_S_MAX)
-            heappush(light, (due_s, next(self._arrivals), flow))
+            queue = light
         else:
-            heappush(heavy, (0.0, next(self._arrivals), flow))
+            queue = heavy
+        # It is due after a few rounds of its equals, so cheaper flows cannot starve it.
+        due_s = now_s + _OVERTAKING_ROUNDS * len(queue) * min(flow.turn_s, _DEBT_S_MAX)
+        heappush(queue, (0.0 if queue is heavy else due_s, next(self._arrivals), flow))
         self.waiting_count += 1
         if self.waiting_count == 1:
             self.saturation.update(now_s, is_waiting=True)
