@@ -81,6 +81,7 @@ def acl(operation: int, name: str = "t", pattern: int = LITERAL, kind: int = TOP
 def test_grant_round_trips_through_its_rules(text: str) -> None:
     grant = parse_grant(text)
     assert acls_to_grants(grant_to_acls("bob", grant)) == ({"bob": [grant]}, {})
+    assert not list(grant_to_acls("role:ops", grant))
 
 
 def test_overly_permissive_rules_are_refused() -> None:

@@ -120,11 +120,13 @@ class GrantTranslation(NamedTuple):
 
 def grant_to_acls(holder: str, grant: Grant) -> Iterator[Acl]:
     """Express a user's grant as ACLs; yields nothing for roles or unmappable permissions."""
+    if holder.startswith(ROLE):
+        return
     principal = a.USER_PREFIX + holder
     operation = _WHOLE_CLUSTER.get(grant.right)
     if operation is not None:
         yield Acl(a.CLUSTER, a.CLUSTER_NAME, a.LITERAL, principal, "*", operation, a.ALLOW)
-    elif grant.kind in _KINDS and not holder.startswith(ROLE):
+    elif grant.kind in _KINDS:
         name, pattern = grant.pattern, a.LITERAL
         if name.endswith("*") and name != "*":
             name, pattern = name[:-1], a.PREFIXED
