@@ -81,7 +81,12 @@ def acl(operation: int, name: str = "t", pattern: int = LITERAL, kind: int = TOP
 def test_grant_round_trips_through_its_rules(text: str) -> None:
     grant = parse_grant(text)
     assert acls_to_grants(grant_to_acls("bob", grant)) == ({"bob": [grant]}, {})
-    assert not list(grant_to_acls("role:ops", grant))
+
+
+@pytest.mark.parametrize("text", ["read t", "operate"])
+def test_only_grants_of_users_are_listed(text: str) -> None:
+    assert list(grant_to_acls("bob", parse_grant(text)))
+    assert not list(grant_to_acls("role:ops", parse_grant(text)))
 
 
 def test_overly_permissive_rules_are_refused() -> None:
