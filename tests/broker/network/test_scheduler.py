@@ -117,7 +117,7 @@ def test_short_turns_are_bounded_in_an_iteration(loop, cost_s, steps):
     at_once = [loop.request(flow, cost_s) for flow in flows]
     assert at_once.index(False) in range(steps, steps + 3)  # a long step may have been a pause
     assert not any(at_once[steps + 2 :])
-    assert flows[0].credit_s == pytest.approx(credit_s - cost_s * (cost_s > SHORT_STEP_S))
+    assert flows[0].credit_s == credit_s  # no flow waited then
     assert flows[0].is_short == (cost_s < SHORT_STEP_S)
 
 
@@ -151,6 +151,16 @@ def test_a_quiet_flow_overtakes_a_crowd_of_short_flows(loop):
     for _ in range(20):
         loop.run(0.02)
         assert loop.latency_s(quiet, 0.0001) < 0.001  # serving the crowd once takes 0.12 s
+
+
+def test_a_pause_of_the_process_does_not_delay_a_short_flow_afterwards(loop):
+    [quiet] = loop.short_flows(1)
+    for _ in range(100):
+        loop.flood(0.001)
+    loop.run(0.5)
+    assert loop.request(quiet, 0.05, lambda: setattr(loop, "paused_s", 0.05))
+    assert quiet.is_light
+    assert quiet.turn_s < TURN_S / 2
 
 
 def test_short_flows_do_not_starve_a_heavy_flow(loop):

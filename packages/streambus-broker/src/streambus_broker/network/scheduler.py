@@ -6,8 +6,9 @@ is one connection's work. It runs in *turns*: for `TURN_S`, or for one step that
 Rules:
 
 - A flow is *short* while its turns are so short that queueing would cost about as much. It passes
-  all other flows. Its turns are *free*, unless they have waited or turn out to be long.
-- Any other flow pays from its credit. It is *light* while it has credit, and else *heavy*.
+  all other flows.
+- A flow pays for its turns from its credit. Unless it is short, it is *light* while it has credit,
+  and else *heavy*.
 - A flow earns credit slowly while it is idle, and `TURN_S` for each pass through the heavy queue.
 - Each class has its own time in a loop iteration, so none starves another. They are served in
   that order. Timers, tasks and socket reads run between two such rounds.
@@ -15,6 +16,7 @@ Rules:
   of a burst, and a crowd of connections that each use little time.
 - A light flow joins the heavy queue if it would wait less there, as the consumer of a crowd would.
 - A flow runs at once if its class has time left and no queue. So nothing waits below saturation.
+- Credit only orders the queues. So while no flow waits, a short flow's turns are *free*.
 - Exempt flows, which belong to other brokers, never queue.
 
 Time comes from an injected clock. Work takes no virtual time, so a simulation stays deterministic.
@@ -161,7 +163,7 @@ class FairScheduler:
         self._turn: _Turn | None = None
         self._paid_until_s = 0.0
         self._arrivals = count()
-        self._has_room = True  # no short flow waits, and their class has time left
+        self._has_room = True  # no flow waits, and the short flows have time left
         self._free_s_max = _UNCONTENDED_S  # beyond this time, a short turn calls `_schedule`
         self.is_contended = False
         self.saturation = WaitClock()
@@ -184,14 +186,13 @@ class FairScheduler:
             self._turn = flow, self._exempt, now_s, outer
         elif flow.waiting:
             return False
-        elif flow.is_short:
-            if not self._has_room:
-                return False
+        elif self._has_room and flow.is_short:
             self._turn = flow, None, now_s, outer
         else:
             flow.earn((now_s - flow.idle_since_s) * _IDLE_SHARE)
             flow.idle_since_s = now_s
             chosen = self._light if flow.credit_s > 0 else self._heavy
+            chosen = self._short if flow.is_short else chosen
             if chosen.queue or chosen.spent_s >= chosen.limit_s:
                 return False
             self._begin_measuring(flow, now_s)
@@ -211,9 +212,7 @@ class FairScheduler:
             flow.used_s += took_s
             if took_s > flow.turn_s:
                 flow.turn_s = min(took_s, TURN_S)  # the rest may be a pause of the process
-                if took_s >= SHORT_STEP_S:
-                    flow.credit_s -= self._without_pauses_s(took_s)
-                    flow.is_short, took_s = False, min(took_s, LIGHT_ROUND_S)
+                flow.is_short, took_s = took_s < SHORT_STEP_S, min(took_s, LIGHT_ROUND_S)
             self._short.spent_s += took_s
             if self._short.spent_s > self._free_s_max:
                 self._schedule()
@@ -294,14 +293,11 @@ class FairScheduler:
         self.end()
         self._turn, self._paid_until_s = turn, self.steady_s()
 
-    def _without_pauses_s(self, took_s: float) -> float:
-        """A wait for the CPU or the interpreter lock must not make a flow heavy."""
-        return min(took_s, max(self._cpu_s() - self._cpu_mark_s, TURN_S / 2))
-
     def _pay(self, flow: Flow, chosen: _Class, took_s: float) -> None:
         chosen.spent_s += took_s
         if took_s > TURN_S and chosen is not self._heavy:
-            took_s = self._without_pauses_s(took_s)
+            # A wait for the CPU or the interpreter lock must not make a flow heavy.
+            took_s = min(took_s, max(self._cpu_s() - self._cpu_mark_s, TURN_S / 2))
         flow.used_s += took_s
         flow.turn_s += took_s / 2  # each new turn halves the average
         flow.is_short = flow.turn_s < SHORT_STEP_S and not flow.task_s
@@ -319,7 +315,7 @@ class FairScheduler:
         overtaken_s = length * (flow.turn_s - usual_s) if usual_s else 0.0
         if flow.is_short:
             flow.earn((now_s - flow.idle_since_s) * _IDLE_SHARE)
-            queue, self._has_room = self._short.queue, False
+            queue, flow.idle_since_s = self._short.queue, now_s
         elif flow.is_light and overtaken_s <= (len(heavy) + 1) * _HEAVY_WAIT_S:
             queue = light
         else:
@@ -333,7 +329,7 @@ class FairScheduler:
             self._schedule()
 
     def _schedule(self) -> None:
-        self._has_room = not self._short.queue and self._short.spent_s < SHORT_ROUND_S
+        self._has_room = not self.waiting_count and self._short.spent_s < SHORT_ROUND_S
         if not self.is_contended:
             self.is_contended, self._free_s_max = True, LIGHT_ROUND_S
             self._loop.call_soon(self._run_round)
@@ -362,7 +358,7 @@ class FairScheduler:
                         break
                     self._serve_first(chosen)
         finally:  # a failing callback must not stop the other flows
-            self.is_contended, self._has_room = False, not short.queue
+            self.is_contended, self._has_room = False, not self.waiting_count
             if not self.waiting_count:
                 self.saturation.update(self.steady_s(), is_waiting=False)
             if self.waiting_count or short.spent_s or light.spent_s or heavy.spent_s:
