@@ -153,6 +153,21 @@ def test_a_quiet_flow_overtakes_a_crowd_of_short_flows(loop):
         assert loop.latency_s(quiet, 0.0001) < 0.001  # serving the crowd once takes 0.12 s
 
 
+def test_a_crowd_of_cheaper_flows_does_not_starve_a_short_flow(loop):
+    def send(flow):
+        loop.request(flow, 0.0001, partial(loop.call_soon, partial(send, flow)))
+
+    consumer, *crowd = loop.short_flows(1000)
+    for flow in crowd:
+        send(flow)
+    for _ in range(3):  # its first turns show its cost
+        loop.latency_s(consumer, 0.0004)
+    for _ in range(20):
+        loop.run(0.2)
+        assert consumer.is_short
+        assert loop.latency_s(consumer, 0.0004) < 0.05  # serving the crowd once takes 0.1 s
+
+
 def test_a_pause_of_the_process_does_not_delay_a_short_flow_afterwards(loop):
     [quiet] = loop.short_flows(1)
     for _ in range(100):

@@ -14,7 +14,7 @@ Rules:
   that order. Timers, tasks and socket reads run between two such rounds.
 - Among short flows, and among light ones, those with shorter turns go first. This covers the start
   of a burst, and a crowd of connections that each use little time.
-- A light flow joins the heavy queue if it would wait less there, as the consumer of a crowd would.
+- A flow joins the next class's queue if it would wait less there, as the consumer of a crowd would.
 - A flow runs at once if its class has time left and no queue. So nothing waits below saturation.
 - Credit only orders the queues. So while no flow waits, a short flow's turns are *free*.
 - Exempt flows, which belong to other brokers, never queue.
@@ -316,6 +316,10 @@ class FairScheduler:
         if flow.is_short:
             flow.earn((now_s - flow.idle_since_s) * _IDLE_SHARE)
             queue, flow.idle_since_s = self._short.queue, now_s
+            # Twice the sample's cost, so that a crowd's own spread does not fill the light queue.
+            excess_s = flow.turn_s - 2 * queue[-1][2].turn_s if queue else 0.0
+            if _OVERTAKING_ROUNDS * len(queue) * excess_s > (len(light) + 1) * SHORT_ROUND_S:
+                queue = light
         elif flow.is_light and overtaken_s <= (len(heavy) + 1) * _HEAVY_WAIT_S:
             queue = light
         else:
