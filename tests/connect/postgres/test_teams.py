@@ -216,6 +216,8 @@ def test_commands_cover_a_whole_pattern_or_say_that_they_do_not(pipeline, kind):
     assert status()[0] is None
     assert "grant team read shop.b" in status()[1]
     assert reset("--topic", "shop.a").endswith("out was reset\n")
+    for wrong in ("shop.a:99", "other"):  # no grant would help
+        assert "not an existing topic or partition" in reset("--topic", wrong, code=2)
 
     pipeline.grant(*own, "read shop.a")  # nothing tells this user of shop.b
     assert "would be reset only in the visible topics (shop.a)" in reset("--dry-run")

@@ -5,17 +5,19 @@ from __future__ import annotations
 import re
 import sys
 import time
-from contextlib import closing
+from contextlib import closing, suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Literal
 
 import typer
 
 from streambus_client import ClientError, Timestamp, TopicPartition
+from streambus_client.errors import TopicNotFoundError
 from streambus_client.inputs.options import require_terminal, time_ms
 from streambus_client.runtime.denials import suppress_denial
 from streambus_connect._commands.output import PARTLY_DONE, Output, print_message, table
 from streambus_connect._commands.statuses import current_statuses, read_reports
+from streambus_connect._config.options import SinkOptions
 from streambus_connect._failure_points import failure_points
 from streambus_connect._plugin import Position, Reset, Sink, Source
 from streambus_connect._runtime.checkpoints import Checkpoints, checkpoint_topic, stored_position
@@ -193,9 +195,12 @@ class ResetCommand:
                         "--to", f"must be {each.earliest} to {each.latest} in {where}"
                     )
                 offsets[where] = offset
-        error = require_visible_inputs(task) if unmatched or not self.topics else None
-        if unmatched and error:
-            raise error
+        options = task.connector.options
+        assert isinstance(options, SinkOptions)
+        for topic in filter(options.reads, sorted(x.partition(":")[0] for x in unmatched)):
+            with suppress(TopicNotFoundError):
+                task.admin.describe_topic(topic)  # raises if it is only hidden
+        error = None if self.topics else require_visible_inputs(task)
         if unmatched or not offsets:
             missing = ", ".join(sorted(unmatched or task.context.topics))
             raise ConfigError(missing, "is not an existing topic or partition of this sink")
