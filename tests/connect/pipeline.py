@@ -5,6 +5,8 @@ import threading
 
 import tomli_w
 
+from streambus_broker import EmbeddedBroker
+from streambus_client import TopicPartition
 from streambus_connect._config.connector import load_connector
 from streambus_connect._config.file import read_sections
 from streambus_connect._runtime.cluster import Cluster, ensure_topic
@@ -96,3 +98,13 @@ class Pipeline(contextlib.ExitStack):
 
     def values(self, topic, count=0):
         return [each.value for each in self.records(topic, count)]
+
+
+def take_offline(broker, admin, topic, folder):
+    """Move a topic's only partition to a second broker, and stop that."""
+    state = broker.broker.node.state
+    with EmbeddedBroker(node_id=2, join=broker.address, data_dir=str(folder)):
+        wait_until(lambda: len(state.live_brokers) == 2)
+        admin.reassign({TopicPartition(topic, 0): (2,)})
+        wait_until(lambda: admin.describe_topic(topic).partitions[0].replicas == (2,))
+    wait_until(lambda: state.topics[topic].partitions[0].leader < 0)

@@ -8,9 +8,11 @@ import pytest
 
 from streambus_connect._config.file import read_sections
 from streambus_connect._failure_points import intercepted
+from streambus_connect._runtime.markers import MARKER_TOPIC
 from streambus_connect.errors import OutageError
 from tests.connect import commands
 from tests.connect.conftest import Database
+from tests.connect.pipeline import take_offline
 from tests.connect.postgres import samples
 
 _COLUMNS = """
@@ -192,6 +194,18 @@ def test_rows_alone_set_a_sequence_only_if_the_source_has_caught_up(followed, mo
     pipeline, sinks = followed.pipeline, dict(followed.settings)
     file = pipeline.file("all", sources={"shop": sinks.pop("shop")}, sinks=sinks)
     assert "may be too low" in commands.connect(pipeline, "sequences", file, "copy", code=7)
+
+
+def test_sequences_are_in_doubt_while_the_markers_are_offline(followed, streambus_broker, tmp_path):
+    followed.sql("create table t (id serial primary key); insert into t default values")
+    followed.sql("select setval('t_id_seq', 100)")
+    assert next_values(followed, "t") == [101]
+    pipeline, sinks = followed.pipeline, dict(followed.settings)
+    file = pipeline.file("all", sources={"shop": sinks.pop("shop")}, sinks=sinks)
+    followed.sql("select setval('t_id_seq', 200)")
+    take_offline(streambus_broker, pipeline.admin, MARKER_TOPIC, tmp_path / "second")
+    text = commands.connect(pipeline, "sequences", file, "copy", code=7)
+    assert f"{MARKER_TOPIC} is unavailable" in text
 
 
 def test_sequence_stays_in_its_series(followed):

@@ -174,6 +174,21 @@ def test_commands_tell_a_hidden_topic_from_a_missing_one(pipeline, copies):
     assert rows(pipeline, "status", file)[0]["lag"] is None
 
 
+def test_sequences_are_in_doubt_for_a_user_who_may_not_read_the_markers(pipeline, copies):
+    copies.sql("create table s (id serial primary key); insert into s default values")
+    pipeline.follow_check(copies, code=8)
+    copies.settle("t", "s")
+    copies.sql("select setval('s_id_seq', 100)")
+    shop, copy = ({x: copies.settings[x]} for x in ("shop", "copy"))
+    file = pipeline.file("all", sources=shop, sinks=copy)
+    wait_until(lambda: rows(pipeline, "status", file, "copy")[0]["lag"] == 0)
+    pipeline.grant("read shop.*", "read group:connect-*", "read _connect.checkpoints.*")
+    text = connect(pipeline, "sequences", file, "copy", "--dry-run", code=7)
+    assert f"grant team read {WIDE}" in text
+    pipeline.root.alter_grants("team", add=[f"read {WIDE}"])
+    assert [x["after"] for x in rows(pipeline, "sequences", file, "copy")] == [101]
+
+
 def test_reset_moves_nothing_while_one_of_the_topics_is_hidden(pipeline, copies):
     copies.settings["copy"]["topics"] = [TOPIC, "other"]
     for topic in (TOPIC, "other"):

@@ -11,8 +11,6 @@ import pytest
 from deltalake import DeltaTable, write_deltalake
 from psycopg.sql import quote
 
-from streambus_broker import EmbeddedBroker
-from streambus_client import TopicPartition
 from streambus_connect._commands import verification
 from streambus_connect._failure_points import intercepted
 from streambus_connect._rows import comparison
@@ -20,6 +18,7 @@ from streambus_connect._runtime import source
 from streambus_connect._runtime.markers import MARKER_TOPIC
 from streambus_connect._verify import passes
 from tests.connect.commands import connect, paste, rows
+from tests.connect.pipeline import take_offline
 from tests.connect.postgres import samples
 from tests.connect.postgres.driver import LARGE, TABLE
 from tests.support import command_line
@@ -261,16 +260,9 @@ def test_repair_removes_no_row_while_a_marker_topic_is_offline(copies, streambus
     copies.settle("t")
     verify(copies)  # the snapshot has ended, so the source writes no further marker
     copies.sql("insert into copy.t values (99)")
-    admin, offline = copies.pipeline.admin, MARKER_TOPIC
-    second = {"node_id": 2, "join": streambus_broker.address, "data_dir": str(tmp_path / "second")}
-    state = streambus_broker.broker.node.state
-    with EmbeddedBroker(**second):
-        wait_until(lambda: len(state.live_brokers) == 2)
-        admin.reassign({TopicPartition(offline, 0): (2,)})
-        wait_until(lambda: admin.describe_topic(offline).partitions[0].replicas == (2,))
-    wait_until(lambda: state.topics[offline].partitions[0].leader < 0)
+    take_offline(streambus_broker, copies.pipeline.admin, MARKER_TOPIC, tmp_path / "second")
     result = verify(copies, "--repair", code=8)["copy", "t"]
-    assert f"{offline} is unavailable" in result["problem"]
+    assert f"{MARKER_TOPIC} is unavailable" in result["problem"]
     assert len(copies.rows("copy", "t")) == 21
 
 

@@ -12,8 +12,9 @@ from streambus_connect._config.options import SinkOptions
 from streambus_connect._rows.sequences import SEQUENCES, Sequence
 from streambus_connect._runtime.checkpoints import stored_position
 from streambus_connect._runtime.cluster import available_offsets
-from streambus_connect._runtime.markers import Marker, MarkerReader
+from streambus_connect._runtime.markers import MARKER_TOPIC, Marker, MarkerReader
 from streambus_connect._runtime.progress import input_topics, measure, require_visible_inputs
+from streambus_connect._runtime.sharing import denial
 from streambus_connect.errors import ConfigError, InvalidRecordError, OutageError
 
 if TYPE_CHECKING:
@@ -77,6 +78,16 @@ def _unpublished(session: Session, markers: list[Marker]) -> Iterator[str]:
             )
 
 
+def _unknown_source(session: Session, reader: MarkerReader, topic: str) -> str | None:
+    """Why a topic's marker may be unread. Only that links it to a source of the file."""
+    if not any(each.table.get("type") == "postgres" for each in session.sections):
+        return None
+    if unread := reader.unread(topic):
+        return f"{unread.problem}; {unread.remedy}"
+    error = denial(session.admin, MARKER_TOPIC, "read") and reader.hidden(topic)
+    return str(error) if error else None
+
+
 def set_sequences(session: Session, name: str, output: Output, *, dry_run: bool) -> int:
     """Advance the sequences of a sink's tables, and return the exit code."""
     section = next((each for each in session.sections if each.name == name), None)
@@ -90,8 +101,8 @@ def set_sequences(session: Session, name: str, output: Output, *, dry_run: bool)
         ends = available_offsets(task.admin, *input_topics(task)[0])
         measure(task)
         try:
-            if denial := require_visible_inputs(task):
-                print_message(f"only the visible topics of {name} are covered: {denial}")
+            if partial := require_visible_inputs(task):
+                print_message(f"only the visible topics of {name} are covered: {partial}")
         except NotAllowedError as error:
             problems.append(f"{name} may have further tables: {error}")
         if task.status.lag != 0:
@@ -113,8 +124,12 @@ def set_sequences(session: Session, name: str, output: Output, *, dry_run: bool)
                     problems.append(f"cannot set the sequences of {topic}: {task.describe(error)}")
                 else:
                     advances += found
-                    if topic in markers and any(x.after and x.basis == "rows" for x in found):
+                    if not any(x.after and x.basis == "rows" for x in found):
+                        continue
+                    if topic in markers:
                         by_rows[topic] = markers[topic]
+                    elif reason := _unknown_source(session, reader, topic):
+                        problems.append(f"the next values of {topic} may be too low: {reason}")
         if by_rows and not problems:
             problems += _unpublished(session, list(by_rows.values()))
             now = available_offsets(task.admin, *by_rows.keys() & input_topics(task)[0])
