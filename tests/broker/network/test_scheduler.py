@@ -153,7 +153,8 @@ def test_a_quiet_flow_overtakes_a_crowd_of_short_flows(loop):
         assert loop.latency_s(quiet, 0.0001) < 0.001  # serving the crowd once takes 0.12 s
 
 
-def test_a_crowd_of_cheaper_flows_does_not_starve_a_short_flow(loop):
+@pytest.mark.parametrize("cost_s", [0.00012, 0.0002, 0.0004])
+def test_a_crowd_of_cheaper_flows_does_not_starve_a_short_flow(loop, cost_s):
     def send(flow):
         loop.request(flow, 0.0001, partial(loop.call_soon, partial(send, flow)))
 
@@ -161,11 +162,11 @@ def test_a_crowd_of_cheaper_flows_does_not_starve_a_short_flow(loop):
     for flow in crowd:
         send(flow)
     for _ in range(3):  # its first turns show its cost
-        loop.latency_s(consumer, 0.0004)
+        loop.latency_s(consumer, cost_s)
     for _ in range(20):
         loop.run(0.2)
         assert consumer.is_short
-        assert loop.latency_s(consumer, 0.0004) < 0.05  # serving the crowd once takes 0.1 s
+        assert loop.latency_s(consumer, cost_s) < 0.05  # serving the crowd once takes 0.1 s
 
 
 def test_a_pause_of_the_process_does_not_delay_a_short_flow_afterwards(loop):

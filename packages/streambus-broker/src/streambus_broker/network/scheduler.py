@@ -14,7 +14,7 @@ Rules:
   that order. Timers, tasks and socket reads run between two such rounds.
 - Among short flows, and among light ones, those with shorter turns go first. This covers the start
   of a burst, and a crowd of connections that each use little time.
-- A flow joins the next class's queue if it would wait less there, as the consumer of a crowd would.
+- Either kind joins the heavy queue if it would wait less there, as the consumer of a crowd would.
 - A flow runs at once if its class has time left and no queue. So nothing waits below saturation.
 - Credit only orders the queues. So while no flow waits, a short flow's turns are *free*.
 - Exempt flows, which belong to other brokers, never queue.
@@ -308,25 +308,21 @@ class FairScheduler:
             self._schedule()
 
     def _enqueue(self, flow: Flow) -> None:
-        now_s, light, heavy = self.steady_s(), self._light.queue, self._heavy.queue
-        length = _OVERTAKING_ROUNDS * len(light)
-        # The end of the heap is a sample of the ordinary flows; a new flow has no cost yet.
-        usual_s = light[-1][2].turn_s if light else 0.0
-        overtaken_s = length * (flow.turn_s - usual_s) if usual_s else 0.0
+        now_s, heavy = self.steady_s(), self._heavy.queue
         if flow.is_short:
             flow.earn((now_s - flow.idle_since_s) * _IDLE_SHARE)
-            queue, flow.idle_since_s = self._short.queue, now_s
-            # Twice the sample's cost, so that a crowd's own spread does not fill the light queue.
-            excess_s = flow.turn_s - 2 * queue[-1][2].turn_s if queue else 0.0
-            if _OVERTAKING_ROUNDS * len(queue) * excess_s > (len(light) + 1) * SHORT_ROUND_S:
-                queue = light
-        elif flow.is_light and overtaken_s <= (len(heavy) + 1) * _HEAVY_WAIT_S:
-            queue = light
+            flow.idle_since_s = now_s
+        queue = self._short.queue if flow.is_short else self._light.queue
+        length = _OVERTAKING_ROUNDS * len(queue)
+        # The end of the heap is a sample of the ordinary flows; a new flow has no cost yet.
+        usual_s = queue[-1][2].turn_s if queue else 0.0
+        overtaken_s = length * (flow.turn_s - usual_s) if usual_s else 0.0
+        if flow.is_light and overtaken_s <= (len(heavy) + 1) * _HEAVY_WAIT_S:
+            # It is due after a few rounds of its equals, so cheaper flows cannot starve it.
+            due_s = now_s + length * min(flow.turn_s, _DEBT_S_MAX)
+            heappush(queue, (due_s, next(self._arrivals), flow))
         else:
-            queue = heavy
-        # It is due after a few rounds of its equals, so cheaper flows cannot starve it.
-        due_s = now_s + _OVERTAKING_ROUNDS * len(queue) * min(flow.turn_s, _DEBT_S_MAX)
-        heappush(queue, (0.0 if queue is heavy else due_s, next(self._arrivals), flow))
+            heappush(heavy, (0.0, next(self._arrivals), flow))
         self.waiting_count += 1
         if self.waiting_count == 1:
             self.saturation.update(now_s, is_waiting=True)
