@@ -10,10 +10,12 @@ from typing import ClassVar
 import pytest
 
 from examples.connect.sqlite_plugins import RowSink, RowSource
+from streambus_client import Producer
 from streambus_connect import RecordSink, failure_points
 from streambus_connect.errors import FatalError, GapError
 from streambus_connect.testing import crash_test_sink, crash_test_source
 from tests.connect.events import SINK, SOURCE, Events
+from tests.support.waiting import wait_until
 
 
 class QueueSource(RowSource):
@@ -127,6 +129,15 @@ def crash_sink(pipeline, plugin, kills=2):
 
 def test_example_source_survives_kills(pipeline):
     assert crash_source(pipeline, SOURCE, 2).values() == pipeline.values("events")
+
+
+def test_a_crash_test_aborts_no_transaction_of_another_producer(pipeline):
+    pipeline.admin.create_topic("other")
+    with Producer(pipeline.address, batch_bytes_max=1) as producer, producer.transaction() as other:
+        other.send("other", b"kept")
+        wait_until(pipeline.admin.list_transactions)
+        crash_source(pipeline, SOURCE, 0)
+    assert pipeline.values("other", 1) == [b"kept"]
 
 
 def test_example_sink_survives_kills(pipeline):

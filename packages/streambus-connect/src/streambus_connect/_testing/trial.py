@@ -13,8 +13,10 @@ from collections import Counter
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
+from streambus_client import TopicPartition
 from streambus_client.runtime.denials import suppress_denial
 from streambus_connect._failure_points import intercepted
+from streambus_connect._runtime.checkpoints import checkpoint_topic
 from streambus_connect._runtime.cluster import Cluster, retained_offsets
 from streambus_connect._runtime.progress import group_offsets
 from streambus_connect._runtime.task import Task
@@ -185,6 +187,7 @@ class Trial:
     def abort_a_commit(self) -> None:
         """Make the brokers refuse the commit of a source's records, if the user may."""
         admin, cluster = self._task.admin, self._task.cluster
+        own = TopicPartition(checkpoint_topic(self._task.connector.name), 0)
         visited: set[str] = set()
 
         def abort(point: str) -> None:
@@ -195,7 +198,7 @@ class Trial:
                     assert time.monotonic() < self._deadline, "the source has no open transaction"
                     time.sleep(_POLL_S)
                     for each in admin.list_transactions():
-                        if each.state == "open":
+                        if each.state == "open" and own in each.partitions:
                             admin.abort_transaction(each.transaction_id)
                             self._fails_at(point, visited, "abort")
             visited.add(point)
