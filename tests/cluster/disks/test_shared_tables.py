@@ -2,10 +2,14 @@
 
 import asyncio
 import random
+from dataclasses import replace
 
 from streambus_client import AsyncAdmin, AsyncProducer
 from streambus_storage import CorruptionError
-from tests.cluster.calm import ScriptedCluster
+from tests.cluster.calm import ScriptedCluster, fault_free_shape
+
+# A scrub flushes the memtable, which could split records that have to share a table.
+SHAPE = replace(fault_free_shape(), scrub_interval_ms=600_000)
 
 
 async def fill(cluster, partitions, flushes):
@@ -33,7 +37,7 @@ def files_with(host, text):
 
 
 def test_deleted_topic_leaves_the_disk_although_its_deletes_stall_writes():
-    cluster = ScriptedCluster(1)
+    cluster = ScriptedCluster(1, SHAPE)
 
     async def script():
         host = await fill(cluster, 30, 1)
@@ -47,7 +51,7 @@ def test_deleted_topic_leaves_the_disk_although_its_deletes_stall_writes():
 
 
 def test_unreadable_shared_table_is_repaired_without_touching_the_others():
-    cluster = ScriptedCluster(1)
+    cluster = ScriptedCluster(1, SHAPE)
 
     async def script():
         host = await fill(cluster, 4, 3)
@@ -69,7 +73,7 @@ def test_unreadable_shared_table_is_repaired_without_touching_the_others():
 
 
 def test_deleted_topics_own_files_go_at_once_and_shared_ones_on_request():
-    cluster = ScriptedCluster(1)
+    cluster = ScriptedCluster(1, SHAPE)
 
     async def script():
         await cluster.ready()
