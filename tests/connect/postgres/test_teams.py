@@ -381,6 +381,24 @@ def test_pipeline_keeps_its_shared_grants_and_leaves_them_without_a_snapshot(pip
     report(copies, 2)
 
 
+@pytest.mark.parametrize("shared", ["marked", "denied", "deleted"])
+def test_a_sink_finds_a_new_private_topic_as_soon_as_the_source_has_moved(pipeline, copies, shared):
+    pipeline.root.alter_grants("team", add=[*SHARED, f"read {MARKER_TOPIC}.shop.*"])
+    pipeline.mark(MARKER_TOPIC, TOPIC, "shop", time_ms=1)
+    reader = MarkerReader(pipeline.task(copies.file("copy")))
+    assert reader.refresh([TOPIC])
+    pipeline.mark(WIDE, TOPIC, "shop", time_ms=2, has_moved=True)
+    if shared == "marked":
+        pipeline.mark(MARKER_TOPIC, TOPIC, "shop", time_ms=1, has_moved=True)
+    elif shared == "denied":
+        pipeline.root.alter_grants("team", remove=SHARED)
+    else:
+        pipeline.root.delete_topic(MARKER_TOPIC)
+    assert reader.refresh([TOPIC])
+    assert [each.time_ms for each in reader.by_topic[TOPIC]] == [2]
+    assert not reader.refresh([TOPIC])
+
+
 def test_new_sink_of_a_source_on_the_shared_topic_says_how_to_get_markers(
     pipeline, copies, monkeypatch
 ):

@@ -197,25 +197,29 @@ class MarkerReader:
         """
         new = set(received) - self._received
         self._received |= new
-        if new or time.monotonic() >= self._discover_at:
-            self._discover()
         changed = [each for each in list(self._offsets) if self._advance(each)]
+        # A change may be a source's move to a topic that is newer than the last discovery.
+        if new or changed or time.monotonic() >= self._discover_at:
+            changed += [each for each in self._discover() if self._advance(each)]
         if changed:
             self._select()
         return bool(changed)
 
-    def _discover(self) -> None:
-        now, patterns = time.monotonic(), marker_patterns(self._inputs)
+    def _discover(self) -> list[str]:
+        """Add the marker topics that are not read yet, and return them."""
+        now, patterns, found = time.monotonic(), marker_patterns(self._inputs), []
         names = {MARKER_TOPIC}.union(*map(marker_topics, self._received))
-        for topic in visible_topics(self._task.admin):
+        for topic in visible_topics(self._task.admin) - self._offsets.keys():
             if not topic.startswith(MARKER_TOPIC) or now < self._retry_at.get(topic, 0):
                 continue
             if topic in names or any(fnmatchcase(topic, each) for each in patterns):
-                self._offsets.setdefault(topic, 0)
+                self._offsets[topic] = 0
+                found.append(topic)
         self._discover_at = now + _DISCOVERY_S
+        return found
 
     def _advance(self, topic: str) -> bool:
-        """Read a marker topic to its end; return whether it has grown, or is now denied."""
+        """Read a marker topic to its end; return whether it has grown, gone, or is now denied."""
         where, offset = TopicPartition(topic, 0), self._offsets[topic]
         self._unavailable.discard(topic)
         try:
@@ -228,11 +232,12 @@ class MarkerReader:
             self._markers.update(_read(self._task, {where: range(first, offsets.stop)}))
             self._offsets[topic] = offsets.stop
         except TopicNotFoundError:
-            return False
+            self._offsets[topic] = 0
+            return offset > 0
         except NotAllowedError as error:
             reraise_refused_login(error)
             del self._offsets[topic]
-            self._retry_at[topic], self._discover_at = time.monotonic() + _DENIED_RETRY_S, 0
+            self._retry_at[topic] = time.monotonic() + _DENIED_RETRY_S
             self._checked.clear()
         return True
 
