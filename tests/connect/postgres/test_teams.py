@@ -399,6 +399,20 @@ def test_a_sink_finds_a_new_private_topic_as_soon_as_the_source_has_moved(pipeli
     assert not reader.refresh([TOPIC])
 
 
+def test_the_marker_of_a_deleted_topic_counts_until_another_private_topic_has_one(pipeline, copies):
+    pipeline.root.alter_grants("team", add=[f"read {MARKER_TOPIC}.shop.*"])
+    pipeline.mark(OWN, TOPIC, "shop", time_ms=1)
+    reader = MarkerReader(pipeline.task(copies.file("copy")))
+    assert reader.refresh([TOPIC])
+    pipeline.root.delete_topic(OWN)
+    reader.refresh([TOPIC])
+    assert [each.time_ms for each in reader.by_topic[TOPIC]] == [1]
+    pipeline.mark(WIDE, TOPIC, "shop", time_ms=2)
+    reader._discover_at = 0
+    assert reader.refresh([TOPIC])
+    assert [each.time_ms for each in reader.by_topic[TOPIC]] == [2]
+
+
 def test_new_sink_of_a_source_on_the_shared_topic_says_how_to_get_markers(
     pipeline, copies, monkeypatch
 ):

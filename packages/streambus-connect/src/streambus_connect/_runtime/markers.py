@@ -242,7 +242,9 @@ class MarkerReader:
         return True
 
     def _place(self, marker: Marker, key: bytes | None) -> str | None:
-        return next((x for x in marker_topics(marker.topic) if (x, key) in self._markers), None)
+        """The private topic whose marker counts. A deleted or denied one hides no other."""
+        places = [each for each in marker_topics(marker.topic) if (each, key) in self._markers]
+        return min(places, key=lambda each: not self._offsets.get(each), default=None)
 
     def _select(self) -> None:
         """Rules 1 and 2. A private tombstone also hides the shared marker."""
