@@ -39,7 +39,7 @@ _BATCH_BYTES_MAX = 1e6
 
 
 class Load(NamedTuple):
-    """The load on a cluster; `_HELP` explains each field."""
+    """The load on a cluster; `_HELP` and `_BATCHING_HELP` explain the fields."""
 
     records_per_s: float
     record_bytes: float = 1000
@@ -50,6 +50,7 @@ class Load(NamedTuple):
     disk_gb: float = 2000
     request_batches: float = 1
     host_cores: float = 8
+    partitions: float = math.inf
 
 
 _HELP = {
@@ -139,9 +140,12 @@ def plan(load: Load, speeds: Speeds) -> dict[str, str]:
     rebuild = _duration(rebuild_s) if spare_hosts else "only from a backup"
     storage = f"--retention-days {load.retention_days:g} and --disk-gb {load.disk_gb:g}"
     by_stage = ", ".join(f"{stage} {each:.2f}" for stage, each in stages.items())
+    leaders = f"only {load.partitions:g} brokers can lead one; raise --partitions"
+    is_uneven = hosts * processes > max(load.partitions, load.replicas, 3)
     return {
         "hosts": f"{hosts}, for {limit}",
         "brokers": f"{hosts * processes}, with serve --processes {processes}",
+        **({"too few partitions": leaders} if is_uneven else {}),
         "records per batch": f"{load.batch_records:,.1f}",
         "work": f"{work:.2f} cores: {by_stage}",
         "expected CPU use": f"{used_cores(flow, speeds.costs, cores):.2f} of {cores:g} cores",
@@ -187,7 +191,7 @@ def parse_load(arguments: list[str]) -> tuple[Load, str, str | None]:
     """Return the command line's load, its producers' client and its consumers' client."""
     parser = argparse.ArgumentParser(prog="hatch run capacity", description=__doc__)
     for name, text in (_HELP | _BATCHING_HELP).items():
-        default = Load._field_defaults.get(name)
+        default = Load._field_defaults.get(name) if name in _HELP else None
         parser.add_argument(
             f"--{name.replace('_', '-')}", type=partial(_parse_input, name), metavar="N",
             required=name == "records_per_s", help=f"{text} [{default}]" if default else text,

@@ -40,3 +40,16 @@ def test_processes_fit_on_their_host():
     for power, replicas, cores in itertools.product(range(-12, 13), (1, 2, 5), (1, 3, 64)):
         lines = plan(Load(10**power, 100, 1, replicas=replicas, host_cores=cores), speeds)
         assert 1 <= int(lines["brokers"].split()[-1]) <= cores
+
+
+@pytest.mark.parametrize(
+    ("options", "warns"),
+    [
+        ("--records-per-s=10000 --producers=1 --partitions=12", True),  # 13 hosts for the disks
+        ("--records-per-s=10000 --producers=1 --partitions=13 --linger-ms=100", False),
+        ("--records-per-s=10000", False),
+        ("--records-per-s=10 --producers=1 --partitions=1", False),  # the others are followers
+    ],
+)
+def test_more_brokers_than_partitions_cannot_share_the_load(options, warns):
+    assert ("too few partitions" in render_plan(options.split())) == warns
