@@ -206,7 +206,9 @@ async def _summarize_security(cluster: KafkaCluster) -> list[str]:
     lines = await asyncio.gather(
         summarize(read_acls(cluster), "ACLs", "`streambus migrate acls --as-written` copies them"),
         summarize(
-            read_users(cluster), "users with passwords", "`streambus migrate users` lists them"
+            read_users(cluster),
+            "users with passwords",
+            "`streambus migrate users --as-written` lists them",
         ),
         summarize(read_quotas(cluster), "quotas", "`streambus migrate quotas` copies them"),
     )
