@@ -19,6 +19,8 @@ if TYPE_CHECKING:
 
     from streambus_broker.partitions.node import Node
 
+_TRIM_BYTES = 512 * 1024
+"""The chunks of a larger body leave gaps in the heap that are too small for whole bodies."""
 PIECE_BYTES = 32 * 1024
 """The most that is written at once, so that transports and OpenSSL keep small buffers."""
 
@@ -70,6 +72,8 @@ class RequestMemory:
             raise ClientDisconnect
         finally:
             chunks.clear()  # a traceback would keep them
+            if self._body_bytes > _TRIM_BYTES:
+                self._node.server.memory.trim()
 
     def charge_body(self, size_bytes: int) -> None:
         """Set the size of the body, or of what has replaced it. A lone body always fits.

@@ -177,12 +177,12 @@ class MemoryBudget:
         return max(self.bytes_max - self.response_bytes - frame_bytes, self.bytes_max // 8) // 2
 
     def trim(self) -> None:
-        """Under pressure, return the pages of freed responses to the system.
+        """Under pressure, return the pages of freed responses and HTTP bodies to the system.
 
         Otherwise they stay resident in the heap's gaps, and in the mostly unused 256 KiB that
         uvloop allocates for each new TLS connection.
         """
-        if self.is_tight:
+        if self.is_tight or self.body_bytes > self.body_bytes_max(0) // 2:
             trim_heap()
 
     def grant(self, account: Account) -> int:
