@@ -104,13 +104,15 @@ def _create_topic(cluster: Cluster, load: shapes.Shape) -> None:
     library = import_module("confluent_kafka.admin")
     topic = library.NewTopic(TOPIC, load.partitions, replica_assignment=replicas)
     admin.create_topics([topic], operation_timeout=SETUP_S_MAX)[TOPIC].result()
-    wait_for("the new topic", lambda: TOPIC in admin.list_topics(timeout=SETUP_S_MAX).topics)
     partition = import_module("confluent_kafka").TopicPartition
     ends = {partition(TOPIC, each): library.OffsetSpec.latest() for each in range(load.partitions)}
-    wait_for(
-        "the leaders",
-        lambda: not any(each.exception() for each in admin.list_offsets(ends).values()),
-    )
+
+    def has_leaders() -> bool:
+        # The listing replaces librdkafka's cached metadata, which may be from a lagging broker.
+        is_listed = TOPIC in admin.list_topics(timeout=SETUP_S_MAX).topics
+        return is_listed and not any(x.exception() for x in admin.list_offsets(ends).values())
+
+    wait_for("the leaders", has_leaders)
 
 
 def _signal_when_idle(pid: int, number: int) -> None:
