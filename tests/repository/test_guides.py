@@ -37,8 +37,8 @@ GUIDES = [path for path in PAGES if program(path) and path.stem not in EXCERPTS]
 ALONE = [path for path in GUIDES if ADDRESS not in program(path)]
 WITH_BROKER = [path for path in GUIDES if ADDRESS in program(path)]
 PREFIXES = (
-    *("archive", "audit", "bill", "carts", "counts", "greetings", "jobs", "large-sales", "ledger"),
-    *("mail", "orders", "payments", "prices", "receipts", "revenue", "sales", "web-orders"),
+    *("bill", "greetings", "jobs", "ledger", "mail", "orders"),
+    *("payments", "prices", "receipts", "revenue", "sales", "web-orders"),
 )
 """The topics and groups of the guides. Their reader has no other grants."""
 
