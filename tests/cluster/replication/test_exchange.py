@@ -6,8 +6,9 @@ import pytest
 
 from streambus_broker.partitions.append import append
 from streambus_broker.partitions.node import wait_for_commit
+from streambus_broker.partitions.replica_log import LogPlan, write_plans
 from streambus_client import AsyncAdmin
-from streambus_protocol import ApiKey, encode_batch
+from streambus_protocol import ApiKey, check_batch, encode_batch
 from tests.cluster.replication.test_backpressure import simulate
 
 FOLLOWERS = 2
@@ -63,14 +64,23 @@ def test_follower_keeps_copying_while_its_sync_hangs_but_nothing_is_committed():
 
 def test_follower_counts_no_write_as_durable_that_came_after_its_sync():
     async def script(flood):
-        node, earlier = flood.follower.broker.node, []
-        stored, tree = node.replica("t", 0).stored, node.store.tree
+        node = flood.follower.broker.node
+        stored = node.replica("t", 0).stored
+
+        def copy_late(_):
+            """Write as a response would that arrives between a sync's end and its callback."""
+            plan, epoch = LogPlan(stored), stored.epochs.latest
+            batch = encode_batch([b""], base_timestamp_ms=1, base_offset=1, leader_epoch=epoch)
+            plan.add_copy(check_batch(batch), batch)
+            write_plans(node.store, [plan])
+
         flood.follower.sync_delay_s = 0.05
-        while stored.durable < 30:
-            earlier.append((stored.log.next_offset, tree.last_sequence))
-            write(flood.node, flood.replica)
-            await asyncio.sleep(0.01)
-            assert all(stored.durable <= end for end, at in earlier if tree.durable_sequence <= at)
+        node.store.tree.put(b"\xff", b"")  # needs a sync, which then also covers the first record
+        node.durability.when_durable(node.store.tree.last_sequence, copy_late)
+        write(flood.node, flood.replica)
+        while not stored.durable:
+            await asyncio.sleep(0.001)
+        assert (stored.durable, stored.log.next_offset) == (1, 2)
 
     simulate(script)
 
