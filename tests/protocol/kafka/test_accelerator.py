@@ -37,9 +37,21 @@ from tests.protocol.kafka.accelerator import (
 needs_compiler = pytest.mark.skipif(not shutil.which("cc"), reason="no C compiler")
 
 
-@needs_compiler
-def test_generated_and_damaged_records_get_the_same_result(tmp_path):
-    check, rng = load(build(tmp_path)), random.Random(1)
+@pytest.fixture(scope="module", params=["own headers", "newest headers"])
+def library(request, tmp_path_factory):
+    """The compiled module. A wheel is tagged for Python 3.11, whichever Python has built it."""
+    if not shutil.which("cc"):
+        pytest.skip("no C compiler")
+    flags = []
+    if request.param == "newest headers":
+        if not (found := sorted(PACKAGE.parents[1].glob(".tools/newest-python/include/python3*"))):
+            pytest.skip("needs the Python that .ci/pythons installs")
+        flags = ["-I", str(found[-1])]
+    return build(tmp_path_factory.mktemp("accelerator"), *flags)
+
+
+def test_generated_and_damaged_records_get_the_same_result(library):
+    check, rng = load(library), random.Random(1)
     for _ in range(300):
         good, count = random_records(rng)
         assert check(b"head" + good, count, 4) == reference(good, count) == _check_fast(good, count)
@@ -54,9 +66,8 @@ def test_generated_and_damaged_records_get_the_same_result(tmp_path):
             assert found is None or found == reference(bytes(section), count), section.hex()
 
 
-@needs_compiler
-def test_whole_and_truncated_batches_are_restored_as_in_python(tmp_path):
-    restore, rng = load(build(tmp_path), "restore_batches"), random.Random(1)
+def test_whole_and_truncated_batches_are_restored_as_in_python(library):
+    restore, rng = load(library, "restore_batches"), random.Random(1)
     for _ in range(500):
         sizes = rng.choices([30, 78, 79, 200, 70_000], [1, 1, 5, 5, 1], k=4)
         whole = b"".join(as_stored_batch(rng.randbytes(size)) for size in sizes)
@@ -65,9 +76,8 @@ def test_whole_and_truncated_batches_are_restored_as_in_python(tmp_path):
                 assert restore(stored, start) == restored_in_python(stored, start)
 
 
-@needs_compiler
-def test_valid_and_damaged_native_batches_are_translated_as_in_python(tmp_path):
-    translate, rng = load(build(tmp_path), "translate_batches"), random.Random(1)
+def test_valid_and_damaged_native_batches_are_translated_as_in_python(library):
+    translate, rng = load(library, "translate_batches"), random.Random(1)
     tags = [0, 1, 2, 4, 8, 127, 128, 255, 0x90, 0x92, 0xA1, *range(0xC0, 0xE1)]
     for _ in range(300):
         first, second = random_native_batch(rng), random_native_batch(rng)
@@ -95,11 +105,10 @@ def test_a_translated_batch_keeps_its_records_and_codec(codec, name):
     assert (translated.header.codec, list(translated[1:])) == (codec, columns)
 
 
-@needs_compiler
-def test_valid_and_damaged_requests_get_the_same_result(tmp_path):
-    path, rng = build(tmp_path), random.Random(1)
-    wrap, *codec = (load(path, e) for e in ("wrap_regular", "split_produce", "join_produced"))
-    split = load(path, "split_fetch")
+def test_valid_and_damaged_requests_get_the_same_result(library):
+    rng = random.Random(1)
+    wrap, *codec = (load(library, e) for e in ("wrap_regular", "split_produce", "join_produced"))
+    split = load(library, "split_fetch")
 
     def damaged(data):
         for at in range(len(data)):
@@ -121,16 +130,14 @@ def test_valid_and_damaged_requests_get_the_same_result(tmp_path):
             assert split(each, *layout) == split_fetch(each, *layout)
 
 
-@needs_compiler
-def test_valid_and_damaged_message_rows_get_the_same_result(tmp_path):
-    convert, rng = load(build(tmp_path), "convert_rows"), random.Random(1)
+def test_valid_and_damaged_message_rows_get_the_same_result(library):
+    convert, rng = load(library, "convert_rows"), random.Random(1)
     assert convert([[9, []]], ((int, 0, 9), (list, 0, 0)), tuple) == [(9, ())]
     assert {compare_rows(convert, rng) for _ in range(5000)} == {False, True}
 
 
-@needs_compiler
-def test_whole_and_damaged_frames_are_split_as_in_python(tmp_path):
-    split, frames = load(build(tmp_path), "split_frames"), [b"four", b"x" * 9, b"seven.."]
+def test_whole_and_damaged_frames_are_split_as_in_python(library):
+    split, frames = load(library, "split_frames"), [b"four", b"x" * 9, b"seven.."]
     good = b"".join(len(each).to_bytes(4) + each for each in frames)
     assert split(good + b"\0", 9) == (frames, 1)
     for at in range(len(good)):

@@ -11,6 +11,15 @@
 #include <stdint.h>
 #include <string.h>
 
+/* The headers of Python 3.13 and later ignore PY_SSIZE_T_CLEAN, so a module built with them would
+ * fail at each "#" format in 3.11 and 3.12. These two symbols are in every version's stable ABI. */
+#ifndef PyArg_ParseTuple
+PyAPI_FUNC(int) _PyArg_ParseTuple_SizeT(PyObject *, const char *, ...);
+PyAPI_FUNC(PyObject *) _Py_BuildValue_SizeT(const char *, ...);
+#define PyArg_ParseTuple _PyArg_ParseTuple_SizeT
+#define Py_BuildValue _Py_BuildValue_SizeT
+#endif
+
 typedef struct {
     const uint8_t *at, *end; /* at <= end */
 } Reader;
