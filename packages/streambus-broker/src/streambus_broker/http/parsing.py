@@ -84,7 +84,7 @@ class BoundedProtocol(HttpToolsProtocol):
         self.flow = _Flow(transport)
         self.parser = HttpRequestParser(self)
 
-    def data_received(self, data: bytes) -> None:
+    def data_received(self, data: bytes | memoryview) -> None:
         """Parse up to the end of the current request, and keep the rest."""
         if self._is_in_body and self.is_idle:  # many clients read only after sending the body
             self._unset_keepalive_if_required()
