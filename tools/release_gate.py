@@ -38,6 +38,8 @@ STEPS = {
     "last-release": """
         "$HATCH" run test-release -n 4 --dist worksteal -m "not real_time"
         "$HATCH" run test-release --tier real-time""",
+    # The newest Python skips these tests, because the counts are those of CPython 3.11.
+    "ledger": '"$HATCH" run pytest tests/repository/test_bench_ledger.py $JUNIT',
     "mutants": '"$HATCH" run mutants all',
     "accelerator": '"$HATCH" run fuzz protocol accelerator',
     "operators": '"$HATCH" run simulate cluster --operators --seeds 500',
