@@ -49,6 +49,7 @@ from streambus_connect._postgres.records import (
 from streambus_connect._postgres.shapes import Field, has_had
 from streambus_connect._postgres.slot import Slot, await_writers
 from streambus_connect._postgres.snapshot import Round, overtaking
+from streambus_connect._postgres.visibility import await_migration, is_migrating
 from streambus_connect._rows.offsets import OFFSETS_COLUMNS
 from streambus_connect._rows.tables import SnapshotEvents, TableId
 
@@ -390,7 +391,7 @@ class Reader:
         """Add changes to the batch. Yields often, when it is full, and at a pause or restart."""
         position, batch, formats = self._position, self._batch, self._formats
         commit, xid, count, stamp = (0, 0), 0, 0, b""
-        omitted_until, described = self._omitted_until, None
+        omitted_until, described, visible_xid = self._omitted_until, None, 0
         while True:
             for message in self._stream.receive(max(self._deadline - time.monotonic(), 0)):
                 if type(message) is Change:
@@ -436,6 +437,8 @@ class Reader:
                 elif type(message) is Origin:
                     stamp = transaction_members(commit[1], xid, self._previous_lsn, message)
                 elif type(message) is Relation:
+                    if xid != visible_xid:  # a change after DDL always follows a description
+                        yield from self._await_catalog(visible_xid := xid)
                     self._on_relation(described := message)
                 elif type(message) is Truncate:
                     self.members.truncations |= dict.fromkeys(message.oids, xid)
@@ -443,6 +446,14 @@ class Reader:
                         yield from self._on_truncate(message)
                     described = None
             yield
+
+    def _await_catalog(self, xid: int) -> Iterator[None]:
+        """The catalog must be at least as new as the changes. Earlier records do not wait."""
+        if is_migrating(self._connection, xid):
+            if self._batch.records:
+                self._batch.is_full = True
+                yield
+            await_migration(self._connection, xid)
 
     def _checked_format(self, change: Change) -> TableFormat | OutboxFormat | None:
         """The format of a change, without the columns that it shows to be copies."""
