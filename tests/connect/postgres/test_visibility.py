@@ -2,12 +2,14 @@
 
 import json
 import threading
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 
 import pytest
 
 from streambus_connect._postgres import reader, visibility
-from streambus_connect._postgres.visibility import counts_as_standby
+from streambus_connect._postgres.connection import Connection
+from streambus_connect._postgres.settings import PostgresSettings
+from streambus_connect._postgres.visibility import counts_as_standby, is_migrating
 from streambus_connect.errors import OutageError
 from tests.connect.postgres.driver import TABLE, events, ids
 from tests.support.postgres import Postgres, find_programs
@@ -94,7 +96,7 @@ def test_stuck_commit_is_an_outage_after_the_earlier_changes(shop, monkeypatch):
     shop.open().drain()
     shop.sql("insert into t values (1)")
     with committing(shop, ADD_COLUMN):
-        assert ids(shop.take(1, wait_s=1)) == [1]
+        assert ids(wait_until(lambda: shop.read(wait_s=1))) == [1]
         for _ in range(2):
             with pytest.raises(OutageError, match="synchronous standbys"):
                 shop.drain()
@@ -110,6 +112,26 @@ def test_changes_without_ddl_do_not_wait_for_a_standby(shop):
         unrelated.execute("alter table other add n int")
         with committing(shop, "insert into t values (1); select from t for update"):
             assert ids(shop.drain()) == [1]
+
+
+@pytest.mark.parametrize(
+    ("statement", "is_ddl"),
+    [
+        ("alter table t drop v", True),
+        ("create publication p for table t", True),
+        ("alter type mood add value 'b'", True),
+        ("set transaction isolation level serializable; select from t; delete from t", False),
+        ("insert into t values (1); select pg_advisory_xact_lock(1); notify changes", False),
+    ],
+)
+def test_only_ddl_counts_as_a_migration(shop, statement, is_ddl):
+    shop.sql(TABLE, "create type mood as enum ('a')")
+    with closing(Connection(PostgresSettings(**shop.settings))) as source, shop.connect() as other:
+        other.execute(statement)
+        [xid] = other.execute("select pg_current_xact_id()::xid::text").fetchone()
+        assert is_migrating(source, int(xid)) == is_ddl
+        other.commit()
+        assert not is_migrating(source, int(xid))
 
 
 def test_source_does_not_wait_for_a_commit_that_waits_for_it(shop):

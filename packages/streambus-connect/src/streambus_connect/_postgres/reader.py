@@ -437,7 +437,7 @@ class Reader:
                 elif type(message) is Origin:
                     stamp = transaction_members(commit[1], xid, self._previous_lsn, message)
                 elif type(message) is Relation:
-                    if xid != visible_xid:  # a change after DDL always follows a description
+                    if xid != visible_xid:  # the server describes a table again after its DDL
                         yield from self._await_catalog(visible_xid := xid)
                     self._on_relation(described := message)
                 elif type(message) is Truncate:

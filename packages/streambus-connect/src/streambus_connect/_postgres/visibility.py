@@ -17,11 +17,12 @@ if TYPE_CHECKING:
 
 WAIT_S_MAX = 10
 _POLL_S_MIN, _POLL_S_MAX = 0.002, 0.1
-# A transaction releases its locks only when it is visible. Changes of rows take the weak ones.
+# A transaction releases its locks only when it is visible. Changes of rows take only weaker ones.
 _MIGRATING = """
     WITH locks AS MATERIALIZED (SELECT * FROM pg_locks WHERE granted)
     SELECT current_setting('synchronous_standby_names'), current_setting('application_name')
-    FROM locks WHERE locktype = 'relation' AND mode !~ '^(AccessShare|RowShare|RowExclusive)Lock$'
+    FROM locks WHERE (locktype = 'relation' OR classid = 'pg_type'::regclass)
+        AND mode ~ '^(ShareUpdateExclusive|Share|ShareRowExclusive|Exclusive|AccessExclusive)Lock$'
         AND virtualtransaction IN (SELECT virtualtransaction FROM locks WHERE transactionid = '{}')
     LIMIT 1
 """
