@@ -48,13 +48,18 @@ def committing(shop, statement):
         session.join()
 
 
+def drain_until(shop, finish):
+    """Give the source time to meet the unfinished commit."""
+    timer = threading.Timer(0.5, finish)
+    timer.start()
+    records = shop.drain()
+    timer.join()
+    return records + shop.drain()
+
+
 def drain_during(shop, statement):
     with committing(shop, statement) as finish:
-        timer = threading.Timer(0.5, finish)
-        timer.start()
-        records = shop.drain()
-        timer.join()
-    return records + shop.drain()
+        return drain_until(shop, finish)
 
 
 @pytest.mark.parametrize(
@@ -88,6 +93,25 @@ def test_prepared_migration_is_awaited_too(shop):
     shop.sql(f"begin; {ADD_COLUMN}; prepare transaction 'migration'")
     assert ids(drain_during(shop, "commit prepared 'migration'")) == [2]
     assert not shop.states()
+
+
+def test_snapshot_withholds_a_column_that_it_sees_before_the_catalog_does(shop):
+    shop.sql(TABLE, "insert into t values (1, 'a')")
+    shop.open(exclude_columns=("public.t.v",))
+    blocked = "select 1 from pg_stat_activity where {} = any (pg_blocking_pids(pid))"
+    with shop.connect() as first, shop.connect() as second:
+        first.execute("select pg_current_xact_id()")
+        assert not shop.read()
+        for old, new in ((first, second), (second, first)):  # a new slot waits for two generations
+            new.execute("select pg_current_xact_id()")
+            old.commit()
+            query = blocked.format(new.info.backend_pid)
+            wait_until(lambda query=query: not shop.read() and shop.sql(query))
+        with committing(shop, "alter table t add n text default 'secret'") as finish:
+            first.commit()
+            records = drain_until(shop, finish)
+    assert [each["after"] for each in events(records)] == [{"id": 1}]
+    assert shop.states() == [("public.t", "withheld", "excluded")]
 
 
 def test_stuck_commit_is_an_outage_after_the_earlier_changes(shop, monkeypatch):

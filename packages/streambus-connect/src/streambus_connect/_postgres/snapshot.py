@@ -284,7 +284,9 @@ class Round:
             {(x.number, x.name) for x in read_layouts(each, [table.oid])[table.oid].fields}
             for each in (self._connection, self._catalog)
         )
-        if not then <= now:
+        # The snapshot can also show a migration whose commit the exclusions could not yet see.
+        judged = self._exclusions.tables.get(table.oid, table).layout.fields
+        if not then <= now & {(x.number, x.name) for x in judged}:
             raise OutdatedError("it is altered after each snapshot")
         return int(estimate) if estimate else None
 
