@@ -130,6 +130,20 @@ def test_remedies_for_a_wrong_login_slot_and_position(shop):
     assert_replicates(shop)
 
 
+def test_role_without_pg_locks_copies_and_streams_with_a_warning(shop):
+    shop.sql(TABLE, "insert into t values (1), (2)", "create role hardened login replication")
+    shop.sql("alter table t owner to hardened", "revoke select on pg_locks from public")
+    shop.sql(f"grant create on database {shop.url.rpartition('/')[2]} to hardened")
+    assert not shop.errors(url=shop.url.replace("postgres@", "hardened@"))
+    assert ids(shop.open().take(1)) == [1]
+    watched = "select 1 from pg_stat_activity where usename = 'hardened' and query ~ 'get_activity'"
+    wait_until(lambda: shop.sql(watched), "the copy's watchdog", timeout_s=60)
+    assert ids(shop.drain()) == [2]
+    shop.sql("insert into t values (3)")
+    assert ids(shop.drain()) == [3]
+    follow(shop, "pg_locks")
+
+
 @pytest.mark.usefixtures("postgres")
 def test_remedies_prepare_a_new_server():
     server = Postgres()

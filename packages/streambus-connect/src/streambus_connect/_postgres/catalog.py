@@ -202,7 +202,7 @@ def has_partition(connection: Connection, root: int, oids: list[int]) -> bool:
 
 def is_locked(connection: Connection, oid: int) -> bool:
     """Whether DDL holds a lock on a table, for which adding it to a publication would wait."""
-    return bool(connection.execute(_LOCKED.format(oid)))
+    return connection.sees_locks and bool(connection.execute(_LOCKED.format(oid)))
 
 
 def read_altered(connection: Connection, slot: str) -> dict[tuple[int, int], bool]:

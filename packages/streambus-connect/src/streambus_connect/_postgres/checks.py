@@ -27,7 +27,7 @@ _RESTART = "-- then restart PostgreSQL"
 
 
 def server_findings(connection: Connection) -> Iterator[Finding]:
-    """What prevents logical replication."""
+    """What prevents logical replication, or makes it a risk for the application."""
     is_standby, level, role, may_replicate = connection.execute(_SERVER)
     if connection.version < 14:
         yield Finding(f"PostgreSQL {connection.version} is too old", "upgrade to 14 or later")
@@ -37,6 +37,9 @@ def server_findings(connection: Connection) -> Iterator[Finding]:
         yield Finding(f"wal_level is {level}", f"ALTER SYSTEM SET wal_level = logical; {_RESTART}")
     if may_replicate != "t":
         yield Finding(f"{role} may not replicate", f"ALTER ROLE {role} REPLICATION;")
+    if not connection.sees_locks:
+        problem = f"{role} may not read pg_locks, so a snapshot can block a migration"
+        yield Finding(problem, f"GRANT SELECT ON pg_locks TO {role};", is_error=False)
 
 
 def slot_findings(connection: Connection, needed: int) -> Iterator[Finding]:

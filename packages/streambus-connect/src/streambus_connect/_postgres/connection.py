@@ -57,7 +57,7 @@ _SETTINGS = {
 }
 _SESSION = """
     SELECT pg_catalog.scale(0::pg_catalog.money::numeric), pg_catalog.getdatabaseencoding(),
-        pg_catalog.pg_backend_pid()
+        pg_catalog.pg_backend_pid(), pg_catalog.has_table_privilege('pg_catalog.pg_locks', 'SELECT')
 """
 _GATHER_S = 0.002
 """The pause before a wait for COPY data. It avoids waking up for each message."""
@@ -114,6 +114,7 @@ class Connection:
 
     Attributes:
         pid: The ID of the session's server process.
+        sees_locks: Whether the role may read ``pg_locks``, which a hardened server can revoke.
         gives_way: Whether ``execute`` cancels and repeats a statement that blocks another session.
         version: The server's major version.
         minor_version: The server's minor version.
@@ -142,12 +143,14 @@ class Connection:
         except BaseException:
             self.close()
             raise
-        self.gives_way = not replication  # each ordinary statement is a whole transaction
+        # Each ordinary statement is a whole transaction.
+        self.gives_way = self.sees_locks and not replication
 
     def _configure(self, *, replication: bool) -> None:
         if replication:  # fails if a pooler has passed on an ordinary session instead
             self.execute("IDENTIFY_SYSTEM")
-        scale, encoding, pid = self.execute(_SESSION)
+        scale, encoding, pid, sees_locks = self.execute(_SESSION)
+        self.sees_locks = sees_locks == "t"
         self.money_scale, self.pid, values = int(scale), int(pid), dict(_SETTINGS)
         is_raw = replication or encoding == "SQL_ASCII"
         if is_raw and (codec := client_codec(encoding, self.execute)):
@@ -350,7 +353,8 @@ class Watchdog:
                 self._watched.close()
 
     def _watch(self) -> None:
-        query = ";".join(each.format(self._watched.pid) for each in (_BLOCKS, _IS_GONE))
+        checks = (_BLOCKS, _IS_GONE) if self._observer.sees_locks else (_IS_GONE,)
+        query = ";".join(each.format(self._watched.pid) for each in checks)
         with suppress(OutageError):
             while not (self._stopped.wait(_WATCH_S) or self._observer.execute(query)):
                 pass

@@ -210,7 +210,7 @@ class PostgresSource(TableSource):
             if isinstance(stored, Position):
                 for each in self._members(stored).states():
                     yield Finding(each.problem, each.remedy, is_error=False)
-            if not problems:
+            if not any(each.is_error for each in problems):
                 needed = (self._slot.state() is None) + self.settings.snapshot
                 yield from slot_findings(connection, needed)
                 self._slot.history()

@@ -41,7 +41,7 @@ def is_migrating(connection: Connection, xid: int) -> bool:
 
     A commit may itself wait for a source that counts as a synchronous standby.
     """
-    found = connection.execute(_MIGRATING.format(xid))
+    found = connection.execute(_MIGRATING.format(xid)) if connection.sees_locks else []
     return bool(found) and not counts_as_standby(*found)
 
 
