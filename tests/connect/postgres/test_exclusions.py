@@ -151,6 +151,34 @@ def test_migration_that_was_undone_in_the_backlog_reveals_nothing(shop, migratio
     assert shop.states() == [("public.pay", "stale", "omitted")]
 
 
+@pytest.mark.parametrize(
+    ("before", "after"),
+    [
+        ("select", "select"),
+        ("select", "drop table staged"),
+        ("select", "alter table staged rename card to number"),
+        ("alter table staged rename to renamed", "select"),
+    ],
+    ids=["detached", "dropped", "column renamed", "table renamed"],
+)
+def test_root_hides_the_column_of_a_table_that_was_attached_in_the_backlog(shop, before, after):
+    shop.sql("create table staged (like pay including all)")
+    shop.open(exclude_columns=("public.staged.card",)).drain()
+    shop.stop()
+    name = "renamed" if "renamed" in before else "staged"
+    shop.sql(
+        before,
+        f"alter table pay attach partition {name} for values from (2) to (3)",
+        ROW.format("pay"),
+        f"alter table pay detach partition {name}",
+        after,
+    )
+    records = shop.open().drain() + shop.drain()
+    assert "shop.public.pay" in {each.topic for each in records}
+    assert all(each["after"] == {"id": 2, "note": "seen"} for each in events(records))
+    assert ("public.pay", "withheld", "excluded") in shop.states()
+
+
 @pytest.mark.parametrize("moment", ["streaming", "copying", "upgrading"])
 def test_excluded_table_that_is_attached_pauses_its_root(shop, moment):
     shop.sql("create table vault (like pay including all); insert into vault values (5, 'top')")

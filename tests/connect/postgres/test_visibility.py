@@ -95,6 +95,18 @@ def test_prepared_migration_is_awaited_too(shop):
     assert not shop.states()
 
 
+@pytest.mark.parametrize("application", ["source", "standby"])
+def test_root_gets_the_exclusion_of_a_table_that_a_migration_attaches(
+    shop, monkeypatch, application
+):
+    monkeypatch.setattr(reader, "RECONCILE_S", 600)
+    shop.settings["url"] += f"?application_name={application}"
+    shop.sql(f"{TABLE} partition by list (id)", "create table p (id int primary key, v text)")
+    shop.open(exclude_columns=("public.p.v",)).drain()
+    statement = "alter table t attach partition p default; insert into t values (1, 'secret')"
+    assert [each["after"] for each in events(drain_during(shop, statement))] == [{"id": 1}]
+
+
 def test_snapshot_withholds_a_column_that_it_sees_before_the_catalog_does(shop):
     shop.sql(TABLE, "insert into t values (1, 'a')")
     shop.open(exclude_columns=("public.t.v",))

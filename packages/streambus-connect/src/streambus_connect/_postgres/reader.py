@@ -492,9 +492,13 @@ class Reader:
 
     def _on_first_change(self, oid: int, described: Relation) -> None:
         """A change names only the root, but the server describes a partition before its first."""
-        name = f"{described.schema}.{described.table}"
-        if self._publication.exclusions.hides_partition(oid, described.oid, name):
+        name, exclusions = f"{described.schema}.{described.table}", self._publication.exclusions
+        if exclusions.hides_partition(oid, described.oid, name):
             self._omitted_until[oid], self._reconcile_at = math.inf, -math.inf
+        columns = (each.name for each in described.columns)
+        if oid != described.oid and exclusions.on_partition(oid, described.oid, name, columns):
+            self._formats.pop(oid, None)
+            self._reconcile_at = -math.inf
 
     def _on_truncate(self, message: Truncate) -> Iterator[None]:
         """Mark a snapshot of no rows. Its start must precede its table's records in the batch."""
