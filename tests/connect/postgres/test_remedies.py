@@ -130,18 +130,21 @@ def test_remedies_for_a_wrong_login_slot_and_position(shop):
     assert_replicates(shop)
 
 
-def test_role_without_pg_locks_copies_and_streams_with_a_warning(shop):
-    shop.sql(TABLE, "insert into t values (1), (2)", "create role hardened login replication")
-    shop.sql("alter table t owner to hardened", "revoke select on pg_locks from public")
-    shop.sql(f"grant create on database {shop.url.rpartition('/')[2]} to hardened")
-    assert not shop.errors(url=shop.url.replace("postgres@", "hardened@"))
+@pytest.mark.parametrize("grant", ["select on pg_locks", "execute on function pg_lock_status()"])
+def test_role_without_pg_locks_copies_and_streams_with_a_warning(shop, grant):
+    role = database = shop.url.rpartition("/")[2]
+    shop.sql(TABLE, "insert into t values (1), (2)", f"create role {role} login replication")
+    shop.sql(f"alter table t owner to {role}", f"revoke {grant} from public")
+    shop.sql(f"grant create on database {database} to {role}")
+    assert not shop.errors(url=shop.url.replace("postgres@", f"{role}@"))
     assert ids(shop.open().take(1)) == [1]
-    watched = "select 1 from pg_stat_activity where usename = 'hardened' and query ~ 'get_activity'"
+    watched = f"select 1 from pg_stat_activity where usename = '{role}' and query ~ 'get_activity'"
     wait_until(lambda: shop.sql(watched), "the copy's watchdog", timeout_s=60)
     assert ids(shop.drain()) == [2]
     shop.sql("insert into t values (3)")
     assert ids(shop.drain()) == [3]
     follow(shop, "pg_locks")
+    assert "pg_locks" not in str(shop.check())
 
 
 @pytest.mark.usefixtures("postgres")

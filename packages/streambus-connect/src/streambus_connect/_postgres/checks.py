@@ -39,7 +39,9 @@ def server_findings(connection: Connection) -> Iterator[Finding]:
         yield Finding(f"{role} may not replicate", f"ALTER ROLE {role} REPLICATION;")
     if not connection.sees_locks:
         problem = f"{role} may not read pg_locks, so a snapshot can block a migration"
-        yield Finding(problem, f"GRANT SELECT ON pg_locks TO {role};", is_error=False)
+        grants = "SELECT ON pg_locks", "EXECUTE ON FUNCTION pg_lock_status()"
+        remedy = " ".join(f"GRANT {each} TO {role};" for each in grants)
+        yield Finding(problem, remedy, is_error=False)
 
 
 def slot_findings(connection: Connection, needed: int) -> Iterator[Finding]:

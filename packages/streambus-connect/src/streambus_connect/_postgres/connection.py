@@ -58,6 +58,7 @@ _SETTINGS = {
 _SESSION = """
     SELECT pg_catalog.scale(0::pg_catalog.money::numeric), pg_catalog.getdatabaseencoding(),
         pg_catalog.pg_backend_pid(), pg_catalog.has_table_privilege('pg_catalog.pg_locks', 'SELECT')
+            AND pg_catalog.has_function_privilege('pg_catalog.pg_lock_status()', 'EXECUTE')
 """
 _GATHER_S = 0.002
 """The pause before a wait for COPY data. It avoids waking up for each message."""
