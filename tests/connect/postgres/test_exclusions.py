@@ -157,26 +157,44 @@ def test_migration_that_was_undone_in_the_backlog_reveals_nothing(shop, migratio
         ("select", "select"),
         ("select", "drop table staged"),
         ("select", "alter table staged rename card to number"),
-        ("alter table staged rename to renamed", "select"),
+        ("alter table pay add pin text; alter table staged add pin text default 'hush'", "select"),
     ],
-    ids=["detached", "dropped", "column renamed", "table renamed"],
+    ids=["detached", "dropped", "renamed", "added"],
 )
-def test_root_hides_the_column_of_a_table_that_was_attached_in_the_backlog(shop, before, after):
+@pytest.mark.parametrize("restarts", [False, True])
+def test_root_hides_the_column_of_a_table_that_was_attached_in_the_backlog(
+    shop, before, after, restarts
+):
     shop.sql("create table staged (like pay including all)")
-    shop.open(exclude_columns=("public.staged.card",)).drain()
-    shop.stop()
-    name = "renamed" if "renamed" in before else "staged"
+    shop.open(exclude_columns=("public.staged.card", "*.staged.pin")).drain()
     shop.sql(
         before,
-        f"alter table pay attach partition {name} for values from (2) to (3)",
+        "alter table pay attach partition staged for values from (2) to (3)",
         ROW.format("pay"),
-        f"alter table pay detach partition {name}",
+        "alter table pay detach partition staged",
         after,
     )
-    records = shop.open().drain() + shop.drain()
+    records = (shop.open() if restarts else shop).drain() + shop.drain()
     assert "shop.public.pay" in {each.topic for each in records}
     assert all(each["after"] == {"id": 2, "note": "seen"} for each in events(records))
     assert ("public.pay", "withheld", "excluded") in shop.states()
+
+
+@pytest.mark.parametrize("excluded", ["archive.*.card", "archive.*.*", "public.people.card"])
+def test_root_keeps_a_column_that_its_partition_hides_only_after_the_detach(shop, excluded):
+    shop.sql("create schema archive; create table people (id int primary key, card text)")
+    shop.open(exclude_columns=(excluded,)).drain()
+    shop.stop()
+    shop.sql(
+        "create table brief partition of pay for values from (2) to (3)",
+        ROW.format("pay"),
+        "alter table pay detach partition brief",
+        "alter table brief set schema archive" if "archive" in excluded else "select",
+    )
+    records = shop.open().drain() + shop.drain()
+    [row] = (each["after"] for each in events(x for x in records if x.topic == "shop.public.pay"))
+    assert row.keys() == {"id", "note", "card"}
+    assert "public.pay" not in {table for table, *_ in shop.states()}
 
 
 @pytest.mark.parametrize("moment", ["streaming", "copying", "upgrading"])

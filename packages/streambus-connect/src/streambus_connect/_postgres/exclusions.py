@@ -295,19 +295,12 @@ class Exclusions:
             mark = self.withhold if self.waits(source.oid, numbers[each.name]) else self._mark
             mark(target.oid, each.number, marks[numbers[each.name]])
 
-    def on_partition(self, root: int, oid: int, name: str, columns: Iterable[str]) -> bool:
-        """Give a root the excluded columns of a table whose rows the stream shows as the root's.
-
-        The catalog may not show that attachment yet, or any longer. Returns whether any is new.
-        """
-        if not (table := self.tables.get(root)):
-            return False
+    def on_partition(self, root: int, name: str, columns: Collection[str]) -> bool:
+        """Exclude some columns of a partition in its root too. Return whether any is new."""
         count = len(self.marks(root))
-        if part := self.tables.get(oid):
-            self._share(part, table, whole=False)
-        sent = set(columns)
-        fields = (each for each in table.layout.fields if each.name in sent)
-        self._mark_names(root, ((x.number, f"{name}.{x.name}") for x in fields))
+        for each in self.tables[root].layout.fields if root in self.tables else ():
+            if each.name in columns:
+                self._mark(root, each.number, f"{name}.{each.name}")
         return len(self.marks(root)) > count
 
     def has_columns(self, oid: int) -> bool:

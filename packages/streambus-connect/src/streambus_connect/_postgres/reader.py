@@ -46,6 +46,7 @@ from streambus_connect._postgres.records import (
     outbox_columns,
     transaction_members,
 )
+from streambus_connect._postgres.settings import matches
 from streambus_connect._postgres.shapes import Field, has_had
 from streambus_connect._postgres.slot import Slot, await_writers
 from streambus_connect._postgres.snapshot import Round, overtaking
@@ -492,12 +493,23 @@ class Reader:
 
     def _on_first_change(self, oid: int, described: Relation) -> None:
         """A change names only the root, but the server describes a partition before its first."""
-        name, exclusions = f"{described.schema}.{described.table}", self._publication.exclusions
-        if exclusions.hides_partition(oid, described.oid, name):
+        name = f"{described.schema}.{described.table}"
+        if self._publication.exclusions.hides_partition(oid, described.oid, name):
             self._omitted_until[oid], self._reconcile_at = math.inf, -math.inf
-        columns = (each.name for each in described.columns)
-        if oid != described.oid and exclusions.on_partition(oid, described.oid, name, columns):
-            self._formats.pop(oid, None)
+        if oid != described.oid:
+            self._exclude_in_root(oid, name, described)
+
+    def _exclude_in_root(self, root: int, name: str, partition: Relation) -> None:
+        """The catalog may not show an attachment yet, or any longer.
+
+        Only the partition's name in the stream counts: it may get exclusions after its detach.
+        """
+        patterns = self._settings.exclude_columns
+        columns = {x.name for x in partition.columns if matches(f"{name}.{x.name}", *patterns)}
+        if columns & self._unknown(self._relations[root]):
+            self._reconcile()
+        if self._publication.exclusions.on_partition(root, name, columns):
+            self._formats.pop(root, None)
             self._reconcile_at = -math.inf
 
     def _on_truncate(self, message: Truncate) -> Iterator[None]:
