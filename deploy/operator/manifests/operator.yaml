@@ -52,7 +52,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: operator
-          image: streambus-operator:0.10.0
+          image: streambus-operator:0.10.1.dev0
           command: [streambus-operator]
           ports: [{name: http, containerPort: 8080}]
           livenessProbe:  # fails while the operator's watches miss changes
