@@ -40,7 +40,7 @@ _WINDOWS_TESTS = f"{_WINDOWS} -m pytest -p no:cacheprovider -k 'not trio and not
 STEPS = {
     "newest-python": """read -r minor path <<<"$(.ci/pythons "$PYTHON")" && echo "Python 3.$minor"
         export HATCH_PYTHON="$path" HATCH_DATA_DIR="$HATCH_DATA_DIR-3.$minor"
-        "$HATCH" run test-parallel -m "not real_time" $JUNIT""",
+        STREAMBUS_TEST_FULL=1 "$HATCH" run test-parallel -m "not real_time" $JUNIT""",
     "last-release": """
         "$HATCH" run test-release -n 4 --dist worksteal -m "not real_time"
         "$HATCH" run test-release --tier real-time""",

@@ -5,6 +5,7 @@
 ``SUBJECT --simulate`` selects the suite of a subject that has both a list and a suite.
 """
 
+import os
 import subprocess
 import sys
 
@@ -57,4 +58,5 @@ def main(subject="", *names):
 
 
 if __name__ == "__main__":
+    os.environ["STREAMBUS_TEST_FULL"] = "1"  # a mutant's test may be outside CI's slice
     sys.exit(main(*sys.argv[1:]))
