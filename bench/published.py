@@ -29,29 +29,26 @@ def _beside(
             yield [title, *(two_digits(results.figure(suite, what, x)) for x in ("", *baselines))]
 
 
-def _speed(results: Recorded) -> Lines:
-    """The README's table, with the best figure of each row in bold."""
-    others = (*_KAFKAS, *_PEERS)
+def _with_best_in_bold(
+    title: str, best: Callable[[Iterable[float]], float], figures: Sequence[float | None]
+) -> list[str]:
+    winner = two_digits(best(each for each in figures if each is not None))
+    return [title, *(f"**{x}**" if x == winner else x for x in map(two_digits, figures))]
+
+
+def _speed_beside_kafka(results: Recorded) -> Lines:
+    """The README's first table."""
 
     def row(suite: str, what: str) -> list[float | None]:
-        return [results.figure(suite, what, name) for name in ("", *others)]
-
-    def peers(what: str) -> list[float | None]:
-        return row("peers", f"with fsync: {what}")
+        return [results.figure(suite, what, name) for name in ("", *_KAFKAS)]
 
     def load(shape: str, metric: str) -> list[float | None]:
         names = (f"{shape}: {x}: {metric}" for x in ("listener", "kafka", "kafka-fsync"))
-        return [*(results.figure("workloads", name) for name in names), None, None]
+        return [results.figure("workloads", name) for name in names]
 
-    unsynced_send = row("peers", "without fsync: one blocking send, p50")
-    yield ["", "StreamBus", *others]
-    yield ["Syncs to disk before it acknowledges", "yes", "no", "yes", "yes", "yes"]
+    yield ["", "StreamBus", *_KAFKAS]
+    yield ["Syncs to disk before it acknowledges", "yes", "no", "yes"]
     for title, best, figures in (
-        ("One `send`, median (ms)", min, peers("one async send, p50")),
-        ("One blocking `send` if no server syncs, median (ms)", min, unsynced_send),
-        ("From `send` to a consumer, median (ms)", min, peers("send to a group member, p50")),
-        ("64 tasks that each wait for their `send` (records/s)", max, peers("64 tasks")),
-        ("One consumer reading a backlog (records/s)", max, peers("backlog")),
         ("4 producers at 2,000 records/s, p99 to the consumer (ms)", min, load("service", "p99")),
         ("100 producers at 5,000 records/s, p99 to the consumer (ms)", min, load("fan-in", "p99")),
         ("One core, a record per request (records/s)", max, row("cost", "one record per request")),
@@ -59,8 +56,25 @@ def _speed(results: Recorded) -> Lines:
         ("Saturated by 100 connections (records/s)", max, row("overload", "fleet: busy client")),
         ("Broker memory at 2,000 records/s (MB)", min, load("service", "memory")),
     ):
-        winner = two_digits(best(each for each in figures if each is not None))
-        yield [title, *(f"**{x}**" if x == winner else x for x in map(two_digits, figures))]
+        yield _with_best_in_bold(title, best, figures)
+
+
+def _speed_beside_peers(results: Recorded) -> Lines:
+    """The README's second table."""
+
+    def row(what: str, mode: str = "with fsync") -> list[float | None]:
+        return [results.figure("peers", f"{mode}: {what}", name) for name in ("", *_PEERS)]
+
+    unsynced_send = row("one blocking send, p50", "without fsync")
+    yield ["", "StreamBus", *_PEERS]
+    for title, best, figures in (
+        ("One `send`, median (ms)", min, row("one async send, p50")),
+        ("One blocking `send` if no server syncs, median (ms)", min, unsynced_send),
+        ("From `send` to a consumer, median (ms)", min, row("send to a group member, p50")),
+        ("64 tasks that each wait for their `send` (records/s)", max, row("64 tasks")),
+        ("One consumer reading a backlog (records/s)", max, row("backlog")),
+    ):
+        yield _with_best_in_bold(title, best, figures)
 
 
 def _latency(results: Recorded) -> Lines:
@@ -292,7 +306,8 @@ def _removal(results: Recorded) -> Lines:
 
 
 TABLES: dict[str, Callable[[Recorded], Lines]] = {
-    "speed": _speed,
+    "speed_beside_kafka": _speed_beside_kafka,
+    "speed_beside_peers": _speed_beside_peers,
     "latency": _latency,
     "memory": _memory,
     "cost": _cost,

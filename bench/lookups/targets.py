@@ -28,7 +28,7 @@ _TARGETS = {
 
 
 def with_targets(rows: Iterable[Row]) -> Iterator[Row]:
-    """Yield each row; one that has targets comes once for its floor, and once for its goal."""
+    """Yield each row. A row with targets is yielded twice: with its floor, and with its goal."""
     for row in rows:
         if (targets := _TARGETS.get((row.what, row.baseline_name))) is None:
             yield row
