@@ -315,8 +315,8 @@ class ClientHealth:
 
     Attributes:
         brokers: the circuit breakers of the brokers that are failing.
-        waiting: what the client is still waiting for after a failed attempt or a late response, and
-            why. The longest wait comes first.
+        waiting: the operations that are waiting after a failed attempt or a late response, each
+            with its reason. The longest wait comes first.
         buffered_bytes: bytes that a producer has submitted and that are not acknowledged yet.
     """
 

@@ -113,7 +113,7 @@ class RecordFinding(Finding):
 
 
 class Reset(NamedTuple):
-    """What ``streambus connect reset`` requests of a source.
+    """A request of ``streambus connect reset`` to a source.
 
     Attributes:
         action: ``earliest`` starts over, ``latest`` skips to the present, ``snapshot`` copies
@@ -154,7 +154,7 @@ class TableState:
             state is streaming.
         reason: A stable code for the cause.
         problem: A description of the cause.
-        remedy: What ends this state.
+        remedy: The action that ends this state.
         is_error: Whether it makes the task unhealthy; otherwise it may be intended.
     """
 
@@ -171,7 +171,7 @@ class TableState:
 
 @dataclass(slots=True)
 class Context:
-    """What a plugin knows about its connector, and what it reports to ``status``.
+    """Gives a plugin information about its connector, and takes its reports for ``status``.
 
     Attributes:
         name: The connector's name. A sink stores its positions under it.

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 
 def is_late_commit(on_source: int, on_target: int | None, last_copied: int | None) -> bool:
-    """Whether a group has committed in the former source what the target lacks.
+    """Whether a group has a commit in the former source that the target lacks.
 
     Without ``last_copied``, a lower offset on the target may be a rewind there, so it is accepted.
     """

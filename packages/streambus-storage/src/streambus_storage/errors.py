@@ -118,7 +118,7 @@ class ReadOnlyError(StorageError):
 
 
 class ReentrantCallError(StorageError, RuntimeError):
-    """The call would wait for another call on the same tree, which its own thread has not finished.
+    """The call would wait for an unfinished call that the same thread has made on this tree.
 
     This happens in a signal handler, a finalizer or a callback. Nothing was changed. Set a flag
     there, and make the call after the interrupted one has returned.

@@ -671,7 +671,7 @@ class SimulatedNetwork:
         """Open a connection from the current process's host.
 
         Raises:
-            ConnectionRefusedError: The host is up and nobody listens.
+            ConnectionRefusedError: The host is up, but no server listens on the port.
             TimeoutError: The host is down or cannot be reached.
             OSError: A router reports the host as unreachable (EHOSTUNREACH).
         """

@@ -129,7 +129,7 @@ class Simulation:
             limit_s: The timeout in virtual seconds.
 
         Raises:
-            SimulationError: Deadlock, or an error that nobody handled.
+            SimulationError: The simulation has deadlocked, or an error was not handled.
             AssertionError: An assertion failed, and nothing handled it: a guarantee is broken.
             TimeoutError: The run exceeded ``limit_s``.
         """

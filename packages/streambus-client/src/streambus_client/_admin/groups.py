@@ -105,7 +105,7 @@ class GroupPartitionInfo:
         partition: its number.
         member_id: the member that reads it; empty for none.
         offset: the next offset to read; None if there is none, or it has expired.
-        expired: whether the offset was deleted because nobody used it.
+        expired: whether the offset was deleted because the group was unused for too long.
         latest: offset that the next record will get; None if unavailable.
         finished_beyond: the number of records beyond ``offset`` that are already processed.
         committed_ms: when the offset was stored last; None for never.

@@ -29,7 +29,7 @@ class TieringStatus:
         description_lag_ms: 0 if the store's description, which ``rebuild_from_tier`` needs, is
             current. Otherwise the time since it was current; -1 if that is unknown.
         recalled_ids: the ``partition_id`` of each partition that is returning to the disks.
-        notes: what ``rebuild_from_tier`` brings back, and what it cannot.
+        notes: descriptions of the data that ``rebuild_from_tier`` can and cannot restore.
     """
 
     url: str

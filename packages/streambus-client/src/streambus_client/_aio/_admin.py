@@ -957,7 +957,7 @@ class AsyncAdmin(AsyncClient):
 
         Args:
             add: the ACLs to store, as ``streambus_protocol.AclBinding``.
-            remove: the ACLs to remove; one that is not stored is ignored.
+            remove: the ACLs to remove. An ACL that does not exist is ignored.
 
         Raises:
             BrokerError: an ACL is invalid. Nothing is changed.

@@ -38,7 +38,7 @@ class AsyncJobLookup(AsyncLookupShell, ABC):
         topic: Topic[Any, Any] | None = None,
         timeout: float | None = None,
     ) -> JobStatus:
-        """Return whether a job is done, has failed, is pending or is unknown. Never waits for it.
+        """Return a job's current state, without waiting for the job to finish.
 
         The caller needs ``read`` on the queue, and on its jobs, results and dead letters.
 
@@ -68,8 +68,9 @@ class AsyncJobLookup(AsyncLookupShell, ABC):
     ) -> Any:
         """Wait for a job, and return its handler's return value. ``job`` describes the arguments.
 
-        Any process may ask, any number of times, until the result expires. The call polls, so it
-        returns up to a quarter of its waiting time late, and at most half a second.
+        Any process can read a result, repeatedly, until it expires. The call polls, so it notices
+        the result with a delay. That delay is up to a quarter of the time that the call has waited,
+        and at most half a second.
 
         Raises:
             JobFailedError: the job has failed its last attempt, or was rejected.

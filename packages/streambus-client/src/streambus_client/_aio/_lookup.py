@@ -126,8 +126,8 @@ class AsyncLookup(AsyncJobLookup, ObservedClient):
             topic: a topic's name, or a ``Topic``, whose types encode the key and decode the record.
                 No schema is registered.
             key: the key, as it was passed to ``send``.
-            partition: the partition to ask. By default, the key is placed as a ``Producer`` without
-                ``partitioner`` places it.
+            partition: the partition to look in. By default, it is the partition that a
+                ``Producer`` without a ``partitioner`` chooses for the key.
             timeout: the time limit in seconds; None uses ``request_timeout_ms``.
 
         Raises:
@@ -135,10 +135,12 @@ class AsyncLookup(AsyncJobLookup, ObservedClient):
             TopicNotFoundError, PartitionNotFoundError: the topic or the partition does not exist.
             NotAllowedError: the caller may not read the topic.
             InvalidArgumentError: an argument is invalid, or the key does not have the topic's type.
-            SchemaNotFoundError: producers have registered other schemas for the key than its type.
+            SchemaNotFoundError: the key's type matches none of the schemas that producers have
+                registered.
             DecodeError: the record does not have the topic's types.
-            RequestTimedOutError: there was no answer in time. The error also has the class of its
-                reason, such as ``IndexNotReadyError``, whose message names an open transaction.
+            RequestTimedOutError: the timeout has passed. The error is also an instance of its
+                cause, such as ``IndexNotReadyError``. If an open transaction is the cause, the
+                message names it.
         """
         self._check_open()
         if key is None:
@@ -157,7 +159,7 @@ class AsyncLookup(AsyncJobLookup, ObservedClient):
             return record
 
     def health(self) -> ClientHealth:
-        """The state of each broker's circuit, and what calls are waiting for. Never blocks."""
+        """Report failing brokers and waiting calls, without sending a request."""
         return self._session.health()
 
     async def _get(

@@ -45,8 +45,8 @@ class AsyncQueueConsumer(AsyncHandlingClient, KeyValueGeneric[K, V]):
 
     Args:
         brokers: bootstrap servers: ``"host:port,host:port"``, or a sequence of such strings.
-        topics: one or more topics. The records of a ``Topic`` are decoded to its types; an
-            invalid record is logged and rejected, and one that needs another type is set aside.
+        topics: one or more topics. The records of a ``Topic`` are decoded to its types; an invalid
+            record is logged and rejected. A valid record that the type cannot read is set aside.
         group: the queue's name. A missing queue is created, and starts at the earliest record.
         create: False forbids creating the queue, and adding a topic to it.
         handler_timeout_ms: how long the lock of a started record is renewed. The record is then

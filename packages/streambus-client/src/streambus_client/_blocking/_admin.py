@@ -76,6 +76,7 @@ from streambus_client._admin.transactions import (
     list_transactions,
 )
 from streambus_client._admin.users import alter_user, new_join_token
+from streambus_client._blocking._driver import Client
 from streambus_client._arguments import (
     INT_64_MAX,
     topic_name,
@@ -84,9 +85,8 @@ from streambus_client._arguments import (
     validate_int,
     validate_partitions,
 )
-from streambus_client._blocking._driver import Client
-from streambus_client._forks import owns_state, reset_if_forked
 from streambus_client._health.survey import cluster_health
+from streambus_client._forks import owns_state, reset_if_forked
 from streambus_client._options import ClientOptions, wall_clock_ms
 
 if TYPE_CHECKING:
@@ -1029,7 +1029,7 @@ class Admin(Client):
 
         Args:
             add: the ACLs to store, as ``streambus_protocol.AclBinding``.
-            remove: the ACLs to remove; one that is not stored is ignored.
+            remove: the ACLs to remove. An ACL that does not exist is ignored.
 
         Raises:
             BrokerError: an ACL is invalid. Nothing is changed.

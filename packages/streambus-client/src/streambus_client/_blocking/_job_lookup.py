@@ -8,11 +8,11 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from typing import TYPE_CHECKING, Any, cast
 
-from streambus_client._arguments import encode_str, validate_bytes, validate_str, validate_timeout
 from streambus_client._blocking._lookup_shell import LookupShell
-from streambus_client._forks import owns_state, reset_if_forked
+from streambus_client._arguments import encode_str, validate_bytes, validate_str, validate_timeout
 from streambus_client._group.letter_format import POINTER_KEY_BYTES_MAX
 from streambus_client._types import ReadableTopic
+from streambus_client._forks import owns_state, reset_if_forked
 from streambus_client.errors import InvalidArgumentError, JobFailedError, JobNotFoundError
 
 if TYPE_CHECKING:
@@ -42,7 +42,7 @@ class JobLookup(LookupShell, ABC):
         topic: Topic[Any, Any] | None = None,
         timeout: float | None = None,
     ) -> JobStatus:
-        """Return whether a job is done, has failed, is pending or is unknown. Never waits for it.
+        """Return a job's current state, without waiting for the job to finish.
 
         The caller needs ``read`` on the queue, and on its jobs, results and dead letters.
 
@@ -74,8 +74,9 @@ class JobLookup(LookupShell, ABC):
     ) -> Any:
         """Wait for a job, and return its handler's return value. ``job`` describes the arguments.
 
-        Any process may ask, any number of times, until the result expires. The call polls, so it
-        returns up to a quarter of its waiting time late, and at most half a second.
+        Any process can read a result, repeatedly, until it expires. The call polls, so it notices
+        the result with a delay. That delay is up to a quarter of the time that the call has waited,
+        and at most half a second.
 
         Raises:
             JobFailedError: the job has failed its last attempt, or was rejected.

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, overload
 
+from streambus_client._blocking._job_lookup import JobLookup
 from streambus_client._arguments import (
     check_topic,
     encode_str,
@@ -15,12 +16,11 @@ from streambus_client._arguments import (
     validate_duration,
     validate_partition,
 )
-from streambus_client._blocking._job_lookup import JobLookup
-from streambus_client._forks import owns_state, reset_if_forked
 from streambus_client._lookup.finder import KeyFinder
 from streambus_client._options import ClientOptions
 from streambus_client._telemetry.activation import ObservedClient
 from streambus_client._types import ReadableTopic
+from streambus_client._forks import owns_state, reset_if_forked
 from streambus_client.errors import InvalidArgumentError
 
 if TYPE_CHECKING:
@@ -130,8 +130,8 @@ class Lookup(JobLookup, ObservedClient):
             topic: a topic's name, or a ``Topic``, whose types encode the key and decode the record.
                 No schema is registered.
             key: the key, as it was passed to ``send``.
-            partition: the partition to ask. By default, the key is placed as a ``Producer`` without
-                ``partitioner`` places it.
+            partition: the partition to look in. By default, it is the partition that a
+                ``Producer`` without a ``partitioner`` chooses for the key.
             timeout: the time limit in seconds; None uses ``request_timeout_ms``.
 
         Raises:
@@ -139,10 +139,12 @@ class Lookup(JobLookup, ObservedClient):
             TopicNotFoundError, PartitionNotFoundError: the topic or the partition does not exist.
             NotAllowedError: the caller may not read the topic.
             InvalidArgumentError: an argument is invalid, or the key does not have the topic's type.
-            SchemaNotFoundError: producers have registered other schemas for the key than its type.
+            SchemaNotFoundError: the key's type matches none of the schemas that producers have
+                registered.
             DecodeError: the record does not have the topic's types.
-            RequestTimedOutError: there was no answer in time. The error also has the class of its
-                reason, such as ``IndexNotReadyError``, whose message names an open transaction.
+            RequestTimedOutError: the timeout has passed. The error is also an instance of its
+                cause, such as ``IndexNotReadyError``. If an open transaction is the cause, the
+                message names it.
         """
         if not owns_state[0]:
             reset_if_forked()
@@ -163,7 +165,7 @@ class Lookup(JobLookup, ObservedClient):
             return record
 
     def health(self) -> ClientHealth:
-        """The state of each broker's circuit, and what calls are waiting for. Never blocks."""
+        """Report failing brokers and waiting calls, without sending a request."""
         if not owns_state[0]:
             reset_if_forked()
         return self._session.health()

@@ -8,24 +8,24 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Any, Unpack, overload
 
+from streambus_client._blocking._queue_handling import HandlingClient, RecordLoop
+from streambus_client._blocking._worker_loops import run_in_background
 from streambus_client._arguments import (
     INT_64_MAX,
     validate_duration,
     validate_int,
     validate_timeout,
 )
-from streambus_client._blocking._queue_handling import HandlingClient, RecordLoop
-from streambus_client._blocking._worker_loops import run_in_background
-from streambus_client._forks import owns_state, reset_if_forked
 from streambus_client._group.options import RunOptions
 from streambus_client._options import ClientOptions
 from streambus_client._queue.core import QueueOptions
 from streambus_client._queue.tasks import ACCEPT, GROUP_BACKOFF, postponed, rejected, released
 from streambus_client._sigterm import stopping_on_sigterm
+from streambus_client._forks import owns_state, reset_if_forked
 from streambus_client._types import K, KeyValueGeneric, V
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Sequence
+    from collections.abc import Iterator, Callable, Sequence
     from contextlib import AbstractContextManager
     from random import Random
 
@@ -49,8 +49,8 @@ class QueueConsumer(HandlingClient, KeyValueGeneric[K, V]):
 
     Args:
         brokers: bootstrap servers: ``"host:port,host:port"``, or a sequence of such strings.
-        topics: one or more topics. The records of a ``Topic`` are decoded to its types; an
-            invalid record is logged and rejected, and one that needs another type is set aside.
+        topics: one or more topics. The records of a ``Topic`` are decoded to its types; an invalid
+            record is logged and rejected. A valid record that the type cannot read is set aside.
         group: the queue's name. A missing queue is created, and starts at the earliest record.
         create: False forbids creating the queue, and adding a topic to it.
         handler_timeout_ms: how long the lock of a started record is renewed. The record is then

@@ -39,7 +39,7 @@ _GROUP_REMEDY = (
 
 
 class PartitionHealth(NamedTuple):
-    """Where a consumer stands in one partition, as of its last read.
+    """A consumer's progress in one partition, as of its last read.
 
     Attributes:
         topic: the partition's topic.
@@ -47,15 +47,16 @@ class PartitionHealth(NamedTuple):
         position: the offset of the next record to deliver; None until it is known.
         end: the offset after the last record, including those of open transactions; None until a
             broker has reported it.
-        obstacle: why no record comes; None if records are available. The consumer has all records
-            with ``empty``, ``at end``, and ``started at end`` (the earlier records were skipped).
-            It waits with ``starting``, ``paused``, ``busy``, ``throttled`` and
-            ``open transaction``. Its requests fail with ``no leader``, ``unreachable``,
-            ``not allowed``, ``missing``, ``out of range`` and ``error``.
+        obstacle: why the partition delivers no records; None if records are available. ``empty``,
+            ``at end`` and ``started at end`` mean that there is nothing to read. With
+            ``started at end``, earlier records were skipped. ``starting``, ``paused``, ``busy``,
+            ``throttled`` and ``open transaction`` mean that the consumer is waiting. ``no leader``,
+            ``unreachable``, ``not allowed``, ``missing``, ``out of range`` and ``error`` mean that
+            its requests fail.
         reason: a human-readable explanation of the obstacle; empty without one.
         start_offset: the offset at which reading began; None until it is known.
-        origin: what has chosen that offset: ``start``, ``group`` (its committed offset), ``seek``,
-            ``out_of_range``, ``new partition`` or ``truncation``.
+        origin: the source of ``start_offset``: ``start``, ``group`` (the group's committed offset),
+            ``seek``, ``out_of_range``, ``new partition`` or ``truncation``.
     """
 
     topic: str

@@ -65,7 +65,7 @@ class DeadLetter(NamedTuple):
 
 
 class DeadLetterOrigin(NamedTuple):
-    """What a dead letter's headers say about the failed record. Any producer can write them.
+    """The origin of a dead letter, read from its headers. Any producer can write such headers.
 
     Attributes:
         topic: The failed record's topic.

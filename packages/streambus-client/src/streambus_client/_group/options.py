@@ -219,8 +219,8 @@ class ConsumerHealth:
         partitions: the partitions that the consumer reads.
         busy_s: how long the program has been processing one record, in seconds.
         brokers: the failing brokers, with the state of each circuit breaker.
-        waiting: what the client is still waiting for after a failed attempt or a late response, and
-            why. The longest wait comes first.
+        waiting: the operations that are waiting after a failed attempt or a late response, each
+            with its reason. The longest wait comes first.
         retrying: how many records, or batches, await a retry now.
         failures: how often a handler has failed since the consumer was opened.
         dead_letters: how many dead letters the consumer has written. In a queue: how many records
@@ -229,8 +229,8 @@ class ConsumerHealth:
         unconfirmed: for how many queue records the acknowledgement has failed.
         set_aside: how many queue records have recently needed a type, module or topic that this
             consumer lacks. They wait for a consumer that can handle them.
-        positions: each partition's position and end, and why no record comes from it. Empty for a
-            queue consumer, which has no positions.
+        positions: each partition's position and end, and the reason if it delivers no records.
+            Empty for a queue consumer, which has no positions.
     """
 
     state: str
@@ -253,7 +253,7 @@ class ConsumerHealth:
         return self.state in ("reading", "waiting")
 
     def explain(self) -> str:
-        """Say why records come or not: a line for the state, each partition and each wait."""
+        """Describe the state, each partition and each waiting operation, on one line each."""
         lines = [f"{self.state}: {self.reason}" if self.reason else self.state]
         lines += map(str, self.positions)
         lines += (f"waiting for {each.what}: {each.reason}" for each in self.waiting)

@@ -33,7 +33,8 @@ def consumer_span(
             group and its server.
 
     Raises:
-        InvalidArgumentError: opentelemetry-api is not installed, or ``consumer`` is no consumer.
+        InvalidArgumentError: opentelemetry-api is not installed, or ``consumer`` has the wrong
+            type.
     """
     if consumer is not None and not isinstance(consumer, ObservedClient):
         raise InvalidArgumentError("consumer", f"is a {type(consumer).__name__}; pass a consumer")

@@ -67,15 +67,17 @@ _error_of = attrgetter("error", "detail")
 
 @dataclass(frozen=True, slots=True)
 class JobStatus:
-    """What is known about a job of a queue with results.
+    """The state and outcome of a job in a queue that stores results.
 
     Attributes:
         state: ``done`` if a result is stored; ``failed`` if the job is a dead letter; ``pending``
-            if it waits or runs; ``unknown`` if it was never sent, or no outcome is left of it.
+            if it waits or runs; ``unknown`` if it was never sent, has expired, or has ended without
+            a stored outcome.
         result: the handler's return value, if the job is done; otherwise None.
         error: the type and message of the last exception, if the job has failed; otherwise None.
-        attempts: the attempts of a job that is done or has failed; otherwise None.
-        finished_ms: when that happened, in milliseconds since 1970; otherwise None.
+        attempts: the number of attempts, if the job is done or has failed; otherwise None.
+        finished_ms: when the job succeeded or failed, in milliseconds since 1970; None in the other
+            states.
         duration_ms: how long the successful attempt took, if the job is done; otherwise None.
     """
 

@@ -20,7 +20,7 @@ _NAMED_GROUPS_MAX = 10
 
 @dataclass(frozen=True, slots=True)
 class ReplayResult:
-    """What a replay of dead letters did or, with ``validate_only``, would do.
+    """The outcome of a replay of dead letters. With ``validate_only``, it is a preview.
 
     Attributes:
         replayed: the number of records written back, by topic.

@@ -355,7 +355,7 @@ class RaftServer:
             NotLeaderError: no leader confirmed the read in time.
             BusyError: too many reads are already pending.
             StoppedError: the server is not running, or has failed.
-            Exception: whatever ``StateMachine.query`` raises.
+            Exception: any exception that ``StateMachine.query`` raises.
         """
         self._check_running()
         driver = self._engine.driver
