@@ -76,7 +76,6 @@ from streambus_client._admin.transactions import (
     list_transactions,
 )
 from streambus_client._admin.users import alter_user, new_join_token
-from streambus_client._blocking._driver import Client
 from streambus_client._arguments import (
     INT_64_MAX,
     topic_name,
@@ -85,8 +84,9 @@ from streambus_client._arguments import (
     validate_int,
     validate_partitions,
 )
-from streambus_client._health.survey import cluster_health
+from streambus_client._blocking._driver import Client
 from streambus_client._forks import owns_state, reset_if_forked
+from streambus_client._health.survey import cluster_health
 from streambus_client._options import ClientOptions, wall_clock_ms
 
 if TYPE_CHECKING:

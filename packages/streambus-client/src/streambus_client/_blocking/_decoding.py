@@ -15,11 +15,10 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Self
 
 from streambus_client._blocking._driver import Client
-from streambus_client._blocking._primitives import IS_ASYNC
+from streambus_client._forks import owns_state, reset_if_forked
 from streambus_client._typed.reader import TypedReader
 from streambus_client._types import columns_of
 from streambus_client.errors import DecodeError
-from streambus_client._forks import owns_state, reset_if_forked
 from streambus_client.runtime.clocks import perf_counter
 
 if TYPE_CHECKING:

@@ -9,14 +9,14 @@ from functools import partial
 from itertools import tee
 from typing import TYPE_CHECKING, Any
 
-from streambus_client._blocking._call_order import OrderingClient
-from streambus_client._blocking._primitives import caller_id
 from streambus_client._arguments import (
     check_column,
     check_topic,
     encode_str,
     topic_name,
 )
+from streambus_client._blocking._call_order import OrderingClient
+from streambus_client._blocking._primitives import caller_id
 from streambus_client._producer.calls import BegunCalls
 from streambus_client._producer.delays import DelayLimits, check_delay, validate_delay, with_delay
 from streambus_client._types import ReadableTopic

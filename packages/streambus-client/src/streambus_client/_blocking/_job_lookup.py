@@ -8,11 +8,11 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from typing import TYPE_CHECKING, Any, cast
 
-from streambus_client._blocking._lookup_shell import LookupShell
 from streambus_client._arguments import encode_str, validate_bytes, validate_str, validate_timeout
+from streambus_client._blocking._lookup_shell import LookupShell
+from streambus_client._forks import owns_state, reset_if_forked
 from streambus_client._group.letter_format import POINTER_KEY_BYTES_MAX
 from streambus_client._types import ReadableTopic
-from streambus_client._forks import owns_state, reset_if_forked
 from streambus_client.errors import InvalidArgumentError, JobFailedError, JobNotFoundError
 
 if TYPE_CHECKING:

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, overload
 
-from streambus_client._blocking._job_lookup import JobLookup
 from streambus_client._arguments import (
     check_topic,
     encode_str,
@@ -16,11 +15,12 @@ from streambus_client._arguments import (
     validate_duration,
     validate_partition,
 )
+from streambus_client._blocking._job_lookup import JobLookup
+from streambus_client._forks import owns_state, reset_if_forked
 from streambus_client._lookup.finder import KeyFinder
 from streambus_client._options import ClientOptions
 from streambus_client._telemetry.activation import ObservedClient
 from streambus_client._types import ReadableTopic
-from streambus_client._forks import owns_state, reset_if_forked
 from streambus_client.errors import InvalidArgumentError
 
 if TYPE_CHECKING:

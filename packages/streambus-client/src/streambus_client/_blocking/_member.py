@@ -15,33 +15,31 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 from streambus_client._admin.groups import committed_offsets
+from streambus_client._arguments import check_result
 from streambus_client._blocking._consumer_io import FetchingClient
 from streambus_client._blocking._heartbeats import Heartbeats
 from streambus_client._blocking._primitives import (
-    IS_ASYNC,
     caller_id,
     check_callback,
     checkpoint,
     current_caller,
     reported_handler,
-    resolve,
 )
 from streambus_client._blocking._signal import Signal
 from streambus_client._blocking._worker_loops import WorkerLoops, run_in_background
-from streambus_client._arguments import check_result
 from streambus_client._callbacks import renotify_if_interrupted
 from streambus_client._consumer.bounded_read import BoundedRead, Until
 from streambus_client._consumer.core import validate_topics
+from streambus_client._forks import owns_state, reset_if_forked
 from streambus_client._group.dead_letter_topic import check_dead_letter_topic
 from streambus_client._group.failure_log import log_failed_run
 from streambus_client._group.health import member_health, standalone_health
 from streambus_client._group.workers import Workers, already_running_error, check_start
 from streambus_client._types import TopicPartition
-from streambus_client._forks import owns_state, reset_if_forked
 from streambus_client.errors import InvalidArgumentError
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Callable, Iterable, Sequence
+    from collections.abc import Callable, Iterable, Iterator, Sequence
     from contextlib import AbstractContextManager
 
     from streambus_client._group.core import GroupCore

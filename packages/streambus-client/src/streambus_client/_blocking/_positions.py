@@ -8,8 +8,8 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from streambus_client._blocking._decoding import DecodingClient
 from streambus_client._arguments import validate_partitions
+from streambus_client._blocking._decoding import DecodingClient
 from streambus_client._consumer.core import LOOKUP_RETRY_S, ConsumerCore, all_offsets
 from streambus_client._network.operations import check_login
 from streambus_client._types import TopicPartition

@@ -10,14 +10,15 @@ from collections import OrderedDict
 from functools import partial
 from typing import TYPE_CHECKING
 
+from streambus_client._arguments import check_topic, validate_partition, validate_timestamp
 from streambus_client._blocking._background import BackgroundSender
 from streambus_client._blocking._encoding import EncodingClient
 from streambus_client._blocking._futures import SendFuture, SendManyFuture
-from streambus_client._blocking._primitives import IS_ASYNC, blocked_thread, process_random
+from streambus_client._blocking._primitives import blocked_thread, process_random
 from streambus_client._blocking._signal import Signal
-from streambus_client._blocking._time_limit import explain, limited_s
-from streambus_client._arguments import check_topic, validate_partition, validate_timestamp
+from streambus_client._blocking._time_limit import limited_s
 from streambus_client._callbacks import run_callbacks
+from streambus_client._forks import owns_state, reset_if_forked
 from streambus_client._network.operations import partition_count, refresh_metadata
 from streambus_client._options import EXIT_S, end_of_millisecond, wall_clock_ms
 from streambus_client._producer.core import (
@@ -33,7 +34,6 @@ from streambus_client._telemetry.activation import ObservedClient
 from streambus_client._tracing import frame_context
 from streambus_client._types import RecordMetadata, TopicPartition, merge_health
 from streambus_client.errors import ClientClosedError, ClientError
-from streambus_client._forks import owns_state, reset_if_forked
 from streambus_client.runtime.clocks import monotonic
 
 if TYPE_CHECKING:

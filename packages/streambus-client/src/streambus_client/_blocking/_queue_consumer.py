@@ -8,24 +8,24 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Any, Unpack, overload
 
-from streambus_client._blocking._queue_handling import HandlingClient, RecordLoop
-from streambus_client._blocking._worker_loops import run_in_background
 from streambus_client._arguments import (
     INT_64_MAX,
     validate_duration,
     validate_int,
     validate_timeout,
 )
+from streambus_client._blocking._queue_handling import HandlingClient, RecordLoop
+from streambus_client._blocking._worker_loops import run_in_background
+from streambus_client._forks import owns_state, reset_if_forked
 from streambus_client._group.options import RunOptions
 from streambus_client._options import ClientOptions
 from streambus_client._queue.core import QueueOptions
 from streambus_client._queue.tasks import ACCEPT, GROUP_BACKOFF, postponed, rejected, released
 from streambus_client._sigterm import stopping_on_sigterm
-from streambus_client._forks import owns_state, reset_if_forked
 from streambus_client._types import K, KeyValueGeneric, V
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Callable, Sequence
+    from collections.abc import Callable, Iterator, Sequence
     from contextlib import AbstractContextManager
     from random import Random
 

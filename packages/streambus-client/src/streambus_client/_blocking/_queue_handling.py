@@ -10,14 +10,14 @@ import threading
 from functools import partial
 from typing import TYPE_CHECKING, Any, Self
 
+from streambus_client._arguments import check_result
 from streambus_client._blocking._primitives import (
-    IS_ASYNC,
     WorkerFailure,
     acquire_contended,
     reported_handler,
 )
 from streambus_client._blocking._queue_io import QueueClient
-from streambus_client._arguments import check_result
+from streambus_client._forks import owns_state, reset_if_forked
 from streambus_client._group.causes import OUTAGE_WAIT_S
 from streambus_client._group.failure_log import (
     log_failed_run,
@@ -34,7 +34,6 @@ from streambus_client._typed.reader import TypedReader
 from streambus_client._types import Record
 from streambus_client.errors import ClientClosedError, DecodeError, InvalidArgumentError
 from streambus_client.runtime.clocks import perf_counter
-from streambus_client._forks import owns_state, reset_if_forked
 from streambus_protocol import AcknowledgeType
 
 if TYPE_CHECKING:

@@ -10,10 +10,10 @@ import logging
 from functools import partial
 from typing import TYPE_CHECKING, Any, Self, overload
 
+from streambus_client._arguments import topic_name, validate_partition
 from streambus_client._blocking._futures import wait_for_all
 from streambus_client._blocking._member import MemberClient
 from streambus_client._blocking._primitives import (
-    IS_ASYNC,
     UnshieldedCancellation,
     blocked_thread,
     counted,
@@ -22,8 +22,8 @@ from streambus_client._blocking._primitives import (
 )
 from streambus_client._blocking._producer_shell import ProducerShell
 from streambus_client._blocking._signal import Signal
-from streambus_client._arguments import topic_name, validate_partition
 from streambus_client._callbacks import run_callbacks
+from streambus_client._forks import owns_state, reset_if_forked
 from streambus_client._group.dead_letters import (
     REASSIGNMENT_ERRORS,
     DeadLetterInput,
@@ -43,7 +43,6 @@ from streambus_client._producer.transactions import (
 )
 from streambus_client._types import ReadableTopic
 from streambus_client._wait_queue import Ticket, WaitQueue
-from streambus_client._forks import owns_state, reset_if_forked
 from streambus_client.errors import (
     ClientClosedError,
     InvalidArgumentError,

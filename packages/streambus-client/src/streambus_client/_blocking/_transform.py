@@ -8,7 +8,7 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from streambus_client._blocking._primitives import IS_ASYNC, resolve
+from streambus_client._blocking._primitives import resolve
 from streambus_client._blocking._producer_io import SendingClient
 from streambus_client._blocking._transactions import Transaction, new_transaction
 from streambus_client._group.retries import ATTEMPT

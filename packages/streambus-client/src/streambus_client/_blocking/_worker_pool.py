@@ -7,13 +7,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
+from streambus_client._arguments import check_result
 from streambus_client._blocking._primitives import (
-    IS_ASYNC,
     caller_id,
-    checkpoint_if_cancelled,
     resolve,
 )
-from streambus_client._arguments import check_result
 from streambus_client._group.core import HANDLING
 from streambus_client._group.failure_log import log_verdict, logging_callback_errors
 from streambus_client._group.hazards import reset_output
