@@ -24,7 +24,8 @@ def describe_group(
     state: ClusterState, coordinator: Coordinator, group: Group, *, details: bool
 ) -> Steps[GroupDescription]:
     """Describe a group; its members and partitions are listed only with ``details``."""
-    value, is_classic = group.value, bool(group.classic)
+    value = group.value
+    is_classic = bool(group.classic)
     member_count = len(group.members) + len(classic_members(group))
     members: tuple[GroupMember, ...] = ()
     partitions: tuple[GroupPartition, ...] = ()
@@ -64,7 +65,8 @@ def describe_claim(
 
 
 def _members(coordinator: Coordinator, group: Group) -> tuple[GroupMember, ...]:
-    present, now_s = coordinator.sessions(group.name).by_member, coordinator.now_s()
+    present = coordinator.sessions(group.name).by_member
+    now_s = coordinator.now_s()
     found = []
     for member_id, member in sorted(group.members.items()):
         session = present.get(member_id)

@@ -134,7 +134,9 @@ class PartitionIndex:
 
     def is_valid(self) -> bool:
         """Whether this object still describes its log; see rule 2."""
-        log, stored, read = self.log, self.replica.stored, self._read
+        log = self.log
+        stored = self.replica.stored
+        read = self._read
         return (
             log.setbacks == self.setbacks
             and log.settings is self._settings
@@ -174,21 +176,25 @@ class PartitionIndex:
         Raises:
             StorageError: The log cannot be read.
         """
-        log, stored = self.log, self.replica.stored
+        log = self.log
+        stored = self.replica.stored
         if self._keys or not log.transactions.is_complete:
             return
-        start, stop = max(self.position.offset, log.earliest_offset), log.stable_offset
+        start = max(self.position.offset, log.earliest_offset)
+        stop = log.stable_offset
         misplaced_offset = self.position.misplaced_offset
         data = b""
         if start < stop:
             data = stored.store.read(log, start, self._read_bytes, stop_offset=stop)
-        header, rest = None, memoryview(data)
+        header = None
+        rest = memoryview(data)
         while rest:
             try:
                 columns = decode_columns(rest, verify=False)  # the tree has its own checksums
                 header = columns.header
             except BatchError:
-                columns, header = None, read_batch_header(rest)
+                columns = None
+                header = read_batch_header(rest)
                 self._counters.skipped_batches += 1
             rest = rest[header.length :]
             is_aborted = header.flags & TRANSACTIONAL and log.transactions.is_aborted(
@@ -211,7 +217,8 @@ class PartitionIndex:
         keys: list[Any] | None = columns.keys
         if keys is None:
             return
-        values, entries = columns.values, encode_entries(columns)
+        values = columns.values
+        entries = encode_entries(columns)
         if None in keys or None in values:
             for key, value, entry in zip(keys, values, entries, strict=True):
                 if key is not None:
@@ -236,7 +243,8 @@ class PartitionIndex:
         Raises:
             StorageError: Nothing was written; the call can be repeated.
         """
-        keys, position = self._keys[:STEP_RECORDS], self._read
+        keys = self._keys[:STEP_RECORDS]
+        position = self._read
         if len(keys) < len(self._keys):
             position = position._replace(offset=self.position.offset)
         stored = self._identity + _POSITION.pack(*position)

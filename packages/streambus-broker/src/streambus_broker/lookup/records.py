@@ -46,7 +46,8 @@ class RecordReader:
         columns = self._columns(index, base_offset)
         if columns is None or columns.keys is None:
             return None
-        header, at = columns.header, offset - base_offset
+        header = columns.header
+        at = offset - base_offset
         if (deltas := columns.offset_deltas) is not None:
             at = bisect_left(deltas, at)
         if at >= len(columns.keys) or (deltas and base_offset + deltas[at] != offset):

@@ -113,7 +113,8 @@ class PendingLookup:
 
     def _search(self, time_slice: TimeSlice) -> bool:
         """Find at least one more record; return whether all keys have a result."""
-        keys, records = self._request.keys, self._records
+        keys = self._request.keys
+        records = self._records
         if not records:
             self._unready.clear()
             self._room_bytes = min(self._call.room_bytes(), _RESPONSE_BYTES_MAX)

@@ -164,7 +164,8 @@ class LookupService:
         index.write()
 
     def _is_wanted(self, replica: Replica) -> bool:
-        node, key = self._node, replica.partition_id
+        node = self._node
+        key = replica.partition_id
         return node.replicas.get(key) is replica and is_indexed(replica.stored.log)
 
     # --- the job -------------------------------------------------------------------------------
@@ -195,7 +196,8 @@ class LookupService:
         if not (node.is_caught_up and node.backlog.done.is_set()):
             return _IDLE_S  # the replicas and their settings are not final
         await self._prepare_tree()
-        time_slice, pause_s = TimeSlice(node.server, node.steady_s), _IDLE_S
+        time_slice = TimeSlice(node.server, node.steady_s)
+        pause_s = _IDLE_S
         for replica in self._wanted:
             pause_s = min(pause_s, await self._turn(replica, time_slice))
             await time_slice.yield_if_expired()
@@ -301,7 +303,8 @@ class LookupService:
         if self._problem is not None:
             yield BrokerCondition("index_failing", self._problem, (), -1)
         late_s = self._node.loop.time() - BEHIND_S
-        behind, misplaced = [], []
+        behind = []
+        misplaced = []
         for index in self.indexes():
             name = PartitionName(index.log.topic, index.log.partition)
             if index.position.offset < index.goal and index.goal_s < late_s and not self._problem:

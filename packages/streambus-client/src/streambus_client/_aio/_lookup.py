@@ -182,20 +182,22 @@ class AsyncLookup(AsyncJobLookup, ObservedClient):
         record = await self._get(topic.name, key, partition, deadline)
         if record is None:
             return None
-        typed = self._typed_topics.get(topic) or self._add_typed_topic(topic)
+        typed = self._typed_topic(topic)
         while isinstance(decoded := typed.decoder.decode(record), int):
             fetch = typed.decoder.fetch(self._session, decoded, record, deadline)
             await self._run_until(fetch, deadline)
         return decoded
 
     async def _encode_key(self, topic: Topic[Any, Any], key: Any, deadline: float) -> bytes:
-        typed = self._typed_topics.get(topic) or self._add_typed_topic(topic)
+        typed = self._typed_topic(topic)
         if (encode := typed.encode_key) is None:
             search = typed.find_key_encoder(self._session, deadline)
             encode = await self._run_until(search, deadline)
         return validate_bytes("key", encode(key))
 
-    def _add_typed_topic(self, topic: Topic[Any, Any]) -> TypedTopic:
+    def _typed_topic(self, topic: Topic[Any, Any]) -> TypedTopic:
+        if typed := self._typed_topics.get(topic):
+            return typed
         from streambus_client._lookup.typed import TypedTopic  # only typed topics need it
 
         if len(self._typed_topics) >= _TYPED_TOPICS_MAX:  # the program makes a `Topic` per call

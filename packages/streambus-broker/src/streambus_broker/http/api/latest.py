@@ -38,7 +38,8 @@ async def read_latest(gateway: Gateway) -> bytes:
     record = await gateway.retry(partial(_find, gateway, key, _holds_ms(gateway)))
     if record is None:
         return b'{"record":null}'
-    size_bytes, account = record_bytes(record), gateway.memory.account
+    size_bytes = record_bytes(record)
+    account = gateway.memory.account
     account.charge("found", size_bytes)
     render = partial(render_record, record, gateway.query["format"])
     text = await gateway.compute(render, size_bytes)
@@ -64,7 +65,8 @@ def _holds_ms(gateway: Gateway) -> Iterator[int]:
 
     The time doubles, because each attempt waits for the transactions that are open when it arrives.
     """
-    clock, hold_ms = gateway.node.loop.time, _FIRST_HOLD_MS
+    clock = gateway.node.loop.time
+    hold_ms = _FIRST_HOLD_MS
     deadline_s = clock() + gateway.query["timeout_ms"] / 1000
     while True:
         hold_ms = max(0, min(hold_ms, round((deadline_s - clock()) * 1000)))
@@ -82,7 +84,8 @@ async def _find(gateway: Gateway, key: bytes, holds_ms: Iterator[int]) -> Record
         raise no_memory_error() from None
     query = _place(gateway, key)
     request = LookupRequest((query,), next(holds_ms))
-    leader, access = gateway.leader_of(query.partition), gateway.connection.access
+    leader = gateway.leader_of(query.partition)
+    access = gateway.connection.access
     [found] = (await gateway.send(leader, request, LookupResponse, request.wait_max_ms)).records
     if access != gateway.connection.access:  # another broker may learn of a revocation later
         gateway.connection.authorize(request)
@@ -95,7 +98,8 @@ async def _find(gateway: Gateway, key: bytes, holds_ms: Iterator[int]) -> Record
 
 
 def _place(gateway: Gateway, key: bytes) -> KeyQuery:
-    topic, partition = gateway.topic(), gateway.query["partition"]
+    topic = gateway.topic()
+    partition = gateway.query["partition"]
     count = len(topic.partitions)
     if partition is not None:
         check_partition(partition, count)
