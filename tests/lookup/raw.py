@@ -78,7 +78,18 @@ async def get(site, *keys, partition=0):
             await asyncio.sleep(0.05)
 
 
+async def leading(site, partition=0):
+    """Wait until the elected broker has begun to lead."""
+    async with asyncio.timeout(10):
+        while True:
+            replica = broker_of(site, leader(site, partition)).node.find_replica(TOPIC, partition)
+            if replica is not None and replica.leading is not None:
+                return
+            await asyncio.sleep(0.001)
+
+
 async def append(site, batch, partition=0):
+    await leading(site, partition)
     request = ProduceRequest(ACKS_ALL, 30_000, (ProducePartition(TOPIC, partition, batch),))
     [result] = (await ask(site, request, leader(site, partition))).partitions
     assert not result.error, result

@@ -461,7 +461,7 @@ class Broker(BrokerAliases):
         )
         self.links = LinksApi(node, quorum, self.coordinators, self.schemas, self._environment)
         self.queues = QueuesApi(node, quorum, self.coordinators, self.jobs)
-        self.lookups = LookupApi(node, self._directory, self.jobs, self.logger("storage"))
+        self.lookups = LookupApi(node, quorum, self._directory, self.jobs, self.logger("storage"))
         self.tiering = TieringLoader(node, quorum, self.jobs, self._environment)
         self._hanging = HangingTransactions(node, self.coordinators, quorum.transport)
         self.history = History(self)

@@ -31,6 +31,11 @@ CONTROLLER_LEASE_FRACTION = 0.5
 
 A new controller waits this long before it fences the previous controller.
 """
+LOOKUP_LEASE_S = 0.1
+"""How long a leader answers lookups after it has confirmed its metadata: `lookup.confirmation`.
+
+Every release must wait at least this long before it leads an indexed partition.
+"""
 NEVER_S = -math.inf
 
 

@@ -1,8 +1,8 @@
 """Answers one LOOKUP request.
 
 Rules:
-    1. Only a leader answers, under a valid lease, and once its high watermark is at least its
-       predecessor's.
+    1. Only a leader answers, with confirmed metadata (`confirmation`), and once its high watermark
+       is at least its predecessor's.
     2. It answers once its index has reached the high watermark that it had when the request came.
        The stable offset would not do: a commit returns before its markers take effect.
     3. A waiting request holds no records. It searches all its keys again when the wait ends.
@@ -23,6 +23,7 @@ if TYPE_CHECKING:
     from collections.abc import Coroutine, Mapping
 
     from streambus_broker.log.partition import PartitionLog
+    from streambus_broker.lookup.confirmation import Confirmation
     from streambus_broker.lookup.partition import PartitionIndex
     from streambus_broker.lookup.service import LookupService
     from streambus_broker.network.calls import Call
@@ -36,6 +37,7 @@ _POLL_S_MIN, _POLL_S_MAX = 0.001, 0.05
 _POLL_SHARE = 0.1
 """A waiting request sleeps for this share of the time that it has waited."""
 _NOT_READY = ErrorCode.INDEX_NOT_READY
+_UNCONFIRMED = "the controller has not confirmed that this broker still leads the partition"
 _FULL = FoundRecord(ErrorCode.TOO_BUSY, "the response is full; ask again", -1, -1, None, ())
 
 
@@ -69,13 +71,26 @@ class PendingLookup:
         self._records: list[FoundRecord] = []
         self._room_bytes = 0
         self._has_records = False
+        self._is_confirmed = False
 
-    def start(self) -> LookupResponse | Coroutine[Any, Any, LookupResponse]:
-        """Answer at once if the indexes are current and one time slice suffices."""
+    def start(
+        self, confirmation: Confirmation
+    ) -> LookupResponse | Coroutine[Any, Any, LookupResponse]:
+        """Answer at once if the metadata and the indexes are current, and a time slice suffices."""
+        arrived_s = self._node.steady_s()
+        self._is_confirmed = confirmation.covers(arrived_s)
+        if not self._is_confirmed:
+            return self._confirm_and_finish(confirmation, arrived_s)
         time_slice = TimeSlice(self._node.server, self._node.steady_s)
         if self._search(time_slice) and not (self._unready and self._request.wait_max_ms):
             return LookupResponse(0, tuple(self._records))
         return self._finish(time_slice)
+
+    async def _confirm_and_finish(
+        self, confirmation: Confirmation, arrived_s: float
+    ) -> LookupResponse:
+        self._is_confirmed = await confirmation.wait(arrived_s)
+        return await self._finish(TimeSlice(self._node.server, self._node.steady_s))
 
     async def _finish(self, time_slice: TimeSlice) -> LookupResponse:
         loop = self._node.loop
@@ -150,6 +165,8 @@ class PendingLookup:
         if error := self._refused.get(query.topic):
             raise RefusedError(error.code, error.detail)
         replica = self._node.leader_replica(query.topic, query.partition)
+        if not self._is_confirmed:
+            raise RefusedError(ErrorCode.NOT_LEADER, _UNCONFIRMED)
         log = replica.stored.log
         if not is_indexed(log):
             raise _not_indexed(log)

@@ -42,6 +42,8 @@ class Replica:
         record: The partition's metadata.
         changed_index: The metadata log index at which this broker last saw ``record`` change.
         leading: The leader's replication state; None while it does not lead.
+        leads_from: For an indexed partition, the epoch in which this broker was last elected,
+            and the time from which it may lead.
         fetches_from: The leader from which this replica fetches; otherwise NO_BROKER.
         marker_linger: The transaction markers delayed until the next batch; None before the first
             marker.
@@ -53,6 +55,7 @@ class Replica:
         "changed_index",
         "fetches_from",
         "leading",
+        "leads_from",
         "marker_linger",
         "partition",
         "partition_id",
@@ -73,6 +76,7 @@ class Replica:
         self.record = record
         self.changed_index = 0
         self.leading: LeaderReplication | None = None
+        self.leads_from: tuple[int, float] | None = None
         self.fetches_from = NO_BROKER
         self.marker_linger: MarkerLinger | None = None
         self.waiting: list[CommitWaiter] = []

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 from weakref import WeakValueDictionary
 
 from streambus_broker.controller.election import min_in_sync_of
+from streambus_broker.controller.lease import LOOKUP_LEASE_S
 from streambus_broker.controller.settings import effective_value
 from streambus_broker.log.partition import PartitionLog
 from streambus_broker.log.producers import ProducerStates
@@ -30,6 +31,8 @@ if TYPE_CHECKING:
     from streambus_broker.controller.records import PartitionRecord, TopicRecord
     from streambus_broker.controller.state import MetadataDelta
     from streambus_broker.partitions.interfaces import MetadataSubscriber
+
+_TIMER_SLACK_S = 0.001
 
 
 def _has_same_roles(before: TopicRecord, topic: TopicRecord) -> bool:
@@ -231,7 +234,8 @@ class ReplicaRoles:
         before, replica.record = replica.record, record
         if record.partition_epoch != before.partition_epoch:
             replica.changed_index = node.state.index
-        registration = node.registration if self._is_log_ready(replica, topic) else None
+        is_ready = self._is_log_ready(replica, topic) and not self._awaits_predecessor(replica)
+        registration = node.registration if is_ready else None
         if registration is None or record.leader != registration.broker_id:
             if replica.leading is not None:
                 replica.stop_leading(f"broker {record.leader} now leads the partition")
@@ -275,6 +279,27 @@ class ReplicaRoles:
         if replica.stored.durable < replica.stored.log.next_offset:
             node.schedule_sync(replica)
         publish_high_watermark(node, replica)
+
+    def _awaits_predecessor(self, replica: Replica) -> bool:
+        """Whether an elected replica must stay idle, because another may still answer lookups.
+
+        That includes a new topic, whose name a deleted one may have had.
+        """
+        node, record, log = self._node, replica.record, replica.stored.log
+        is_leading = replica.leading is not None and log.leader_epoch == record.leader_epoch
+        is_elected = record.leader == node.config.node_id and not is_leading
+        if not (is_elected and log.settings.key_index and len(node.state.brokers) > 1):
+            return False
+        if replica.leads_from is None or replica.leads_from[0] != record.leader_epoch:
+            replica.leads_from = record.leader_epoch, node.steady_s() + LOOKUP_LEASE_S
+        remaining_s = replica.leads_from[1] - node.steady_s()
+        if remaining_s > 0:
+            node.loop.call_later(remaining_s + _TIMER_SLACK_S, self._end_wait, replica)
+        return remaining_s > 0
+
+    def _end_wait(self, replica: Replica) -> None:
+        if self._node.replicas.get(replica.partition_id) is replica and replica.leading is None:
+            self.apply_role(replica)
 
     def _is_log_ready(self, replica: Replica, topic: TopicRecord) -> bool:
         try:

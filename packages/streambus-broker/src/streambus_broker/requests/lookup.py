@@ -18,6 +18,7 @@ if TYPE_CHECKING:
     from streambus_broker.lookup.service import LookupService
     from streambus_broker.network.calls import Call
     from streambus_broker.partitions.node import Node
+    from streambus_broker.quorum.metadata import MetadataQuorum
     from streambus_broker.telemetry.logs import Logger
     from streambus_protocol import BrokerCondition, LookupRequest
 
@@ -29,18 +30,28 @@ class LookupApi:
         service: This broker's indexes; None until they are needed.
     """
 
-    def __init__(self, node: Node, directory: DataDirectory, jobs: Jobs, logger: Logger) -> None:
+    def __init__(
+        self,
+        node: Node,
+        quorum: MetadataQuorum,
+        directory: DataDirectory,
+        jobs: Jobs,
+        logger: Logger,
+    ) -> None:
         self.service: LookupService | None = None
         self._node = node
+        self._quorum = quorum
         self._directory = directory
         self._jobs = jobs
         self._logger = logger
 
     def _load(self) -> LookupService:
+        from streambus_broker.lookup.confirmation import Confirmation
         from streambus_broker.lookup.request import PendingLookup
         from streambus_broker.lookup.service import LookupService
 
         self._pending = PendingLookup
+        self._confirmation = Confirmation(self._node, self._quorum.catch_up, self._jobs)
         self.service = LookupService(self._node, self._directory, self._logger)
         self._jobs.supervise("index_keys", self.service.run)
         return self.service
@@ -77,7 +88,8 @@ class LookupApi:
             detail = f"a lookup may name {LOOKUP_KEYS_MAX} keys, not {len(request.keys)}"
             raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
         service = self.service or self._load()
-        return self._pending(self._node, service, call, request, refused).start()
+        pending = self._pending(self._node, service, call, request, refused)
+        return pending.start(self._confirmation)
 
     def conditions(self) -> Iterable[BrokerCondition]:
         """The indexer's findings for the cluster's health."""
