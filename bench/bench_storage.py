@@ -71,7 +71,7 @@ def main(arguments: list[str]) -> int:
     add = parser.add_argument
     add("--peers", nargs="*", choices=peers, default=peers, help="the engines to compare with")
     add("--scale", type=float, default=1, help="multiplies the records and the operations")
-    add("--seconds", type=float, default=0.6, help="the time limit of a workload")
+    add("--seconds", type=float, default=0.6, help="scales the limits of the timed workloads")
     add("--repeats", type=int, default=2, help="measurements of each engine")
     add("--record", action="store_true", help="save the results")
     add("--strict", action="store_true", help="exit 1 if a floor is missed")

@@ -1,24 +1,26 @@
 """YCSB A to F, patterns of RocksDB's db_bench, and a queue, run on one engine.
 
 The workloads run in order on one database, which is never compacted by hand. Each prepares its
-calls beforehand, and ends after them or at its time limit.
+calls beforehand. Their number must not depend on the speed of the engine or the machine: a few
+writes more or less decide whether an LSM tree has just merged its tables, and a later scan pays for
+each table. So only the last workload on a database has a time limit.
 """
 
 from __future__ import annotations
 
 import gc
+import math
 import tempfile
 import threading
 import time
-from contextlib import closing, contextmanager, suppress
+from contextlib import closing, contextmanager
 from itertools import pairwise
 from operator import itemgetter
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-import psutil
-
 from bench.storage.contenders import ENGINES
 from bench.storage.dataset import KEY_BYTES, PREFIX_BYTES, Dataset
+from bench.storage.idle import wait_until_idle
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -34,11 +36,17 @@ WRITER_BYTES_PER_S = 2e6
 LONGEST = "updates during flushes, maximum"
 """The only figure in milliseconds; all others are microseconds for each operation."""
 
-_IDLE_SAMPLE_S, _IDLE_WAIT_S = 0.05, 3.0
-
 
 class Plan(NamedTuple):
-    """The size of a run. ``operations`` and ``seconds`` limit each workload."""
+    """The size of a run.
+
+    Attributes:
+        records: The number of records to load.
+        value_bytes: The length of each value.
+        operations: The calls of a workload; a workload of scans makes a tenth as many.
+        seconds: The time limit of the queue. Random puts get twice as long, and the updates during
+            flushes four times.
+    """
 
     records: int
     value_bytes: int
@@ -55,7 +63,7 @@ def _expect(found: object, expected: object) -> None:
         raise WrongResultError(f"expected {expected!r:.60}, but read {found!r:.60}")
 
 
-def _durations(calls: list[Call], seconds: float) -> list[float]:
+def _durations(calls: list[Call], seconds: float = math.inf) -> list[float]:
     """Make the calls until the time is up, and return the duration of each."""
     clock = time.perf_counter
     moments = [clock()]
@@ -68,24 +76,6 @@ def _durations(calls: list[Call], seconds: float) -> list[float]:
     return [end - start for start, end in pairwise(moments)]
 
 
-def _wait_until_idle() -> None:
-    """Let flushes and merges end, also in helper processes, before the next workload."""
-
-    def cpu_s() -> float:
-        total = time.process_time()
-        for child in psutil.Process().children():
-            with suppress(psutil.NoSuchProcess):
-                total += sum(child.cpu_times()[:2])
-        return total
-
-    deadline = time.monotonic() + _IDLE_WAIT_S
-    while time.monotonic() < deadline:
-        before = cpu_s()
-        time.sleep(_IDLE_SAMPLE_S)
-        if abs(cpu_s() - before) < _IDLE_SAMPLE_S / 10:
-            return
-
-
 class _Run:
     """The workloads on one database. Each returns its figure."""
 
@@ -95,8 +85,8 @@ class _Run:
         self._plan = plan
         self._scans = max(1, plan.operations // 10)
 
-    def _mean_us(self, calls: list[Call], time_factor: float = 1) -> float:
-        durations = _durations(calls, time_factor * self._plan.seconds)
+    def _mean_us(self, calls: list[Call], seconds: float = math.inf) -> float:
+        durations = _durations(calls, seconds)
         return 1e6 * sum(durations) / len(durations)
 
     def _update(self, key: bytes) -> None:
@@ -134,7 +124,7 @@ class _Run:
         calls: list[Call] = [
             (self._engine.put_batch, (pairs[start : start + BATCH_ENTRIES],)) for start in starts
         ]
-        seconds = sum(_durations(calls, float("inf")))
+        seconds = sum(_durations(calls))
         for key, value in pairs[:: max(1, len(pairs) // 20)]:
             _expect(self._engine.get(key), value)
         return 1e6 * seconds / len(pairs)
@@ -219,7 +209,7 @@ class _Run:
 
     def fill(self) -> float:
         keys = self._data.uniform_keys(self._data.loaded)
-        return self._mean_us([(self._update, (key,)) for key in keys], time_factor=2)
+        return self._mean_us([(self._update, (key,)) for key in keys], 2 * self._plan.seconds)
 
     def queue(self) -> float:
         engine = self._engine
@@ -231,9 +221,8 @@ class _Run:
             _expect(engine.first()[0], head)
             engine.delete(head)
 
-        return self._mean_us(
-            [(turn, ends) for ends in zip(keys, keys[QUEUED_ENTRIES:], strict=False)]
-        )
+        ends = zip(keys, keys[QUEUED_ENTRIES:], strict=False)
+        return self._mean_us([(turn, pair) for pair in ends], self._plan.seconds)
 
 
 def measure(name: str, plan: Plan) -> dict[str, float]:
@@ -257,8 +246,8 @@ def measure(name: str, plan: Plan) -> dict[str, float]:
 
     def note(what: str, figure: float) -> None:
         figures[what] = figure
-        data.random.seed(what)  # the next workload is the same, however far this one got
-        _wait_until_idle()
+        data.random.seed(what)  # a change to one workload leaves the others as they are
+        wait_until_idle()
 
     with empty_database() as (engine, run):
         note("load", run.load())
