@@ -8,7 +8,18 @@ from streambus_client import TopicPartition
 from streambus_protocol import CreateTopicsRequest, ErrorCode, NewTopic
 from tests.cluster.mutant_injection import injected
 from tests.links.sites import TOPIC
-from tests.lookup.raw import ask, attempt, broker_of, get, leader, put, running, simulated
+from tests.lookup.raw import (
+    INDEXED,
+    ask,
+    attempt,
+    broker_of,
+    get,
+    leader,
+    log_of,
+    put,
+    running,
+    simulated,
+)
 from tests.remote.support import until
 from tests.support.seeded_bugs import Mutant
 
@@ -33,9 +44,18 @@ async def move_away(site, successor):
     await site.admin.reassign({TopicPartition(TOPIC, 0): (successor,)})
 
 
-async def create_again(site, successor):
+async def turn_off_and_move(site, successor):
+    await site.admin.alter_topic(TOPIC, config={"key_index": False})
+    await move_away(site, successor)
+
+
+async def create_again_without_index(site, successor):
+    await create_again(site, successor, "false")
+
+
+async def create_again(site, successor, key_index="true"):
     await site.admin.delete_topic(TOPIC)
-    topic = NewTopic(TOPIC, 1, 1, {"key_index": "true"}, assignments=((successor,),))
+    topic = NewTopic(TOPIC, 1, 1, {"key_index": key_index}, assignments=((successor,),))
     response = await ask(site, CreateTopicsRequest((topic,), 1000, validate_only=False), successor)
     assert not response.topics[0].error
 
@@ -58,12 +78,15 @@ def replace_the_leader(change):
         assert not broker_of(site, former).node.is_lease_expired()
         [found] = await attempt(site, b"k", node_id=former)
         assert found.error == ErrorCode.NOT_LEADER, "stale"
-        assert await get(site, b"k") == [b"new"]
+        if log_of(site).settings.key_index:
+            assert await get(site, b"k") == [b"new"]
 
     story()
 
 
-@pytest.mark.parametrize("change", [move_away, create_again])
+@pytest.mark.parametrize(
+    "change", [move_away, turn_off_and_move, create_again, create_again_without_index]
+)
 def test_a_former_leader_refuses_once_its_successor_has_acknowledged_a_write(change):
     replace_the_leader(change)
 
@@ -98,3 +121,12 @@ async def test_lookups_resume_after_the_controller_is_replaced(site):
     site.kill(controller)
     assert await get(site, b"k") == [b"v"]
     assert len(running(site)) == 2
+
+
+@simulated(brokers=3)
+async def test_the_first_leader_of_a_new_topic_does_not_wait(site):
+    """It would drop the records of a producer with ``acks=0``."""
+    await site.admin.create_topic("new", partitions=3, config=INDEXED)
+    await asyncio.sleep(0.02)
+    for number in range(3):
+        assert broker_of(site, leader(site, number, "new")).node.replica("new", number).leading

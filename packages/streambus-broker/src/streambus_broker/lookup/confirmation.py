@@ -5,7 +5,8 @@ lease lasts, and the former leader may learn of it late. Two rules close that ga
 
 1. A leader answers a lookup only after a read barrier on the metadata, which began after the lookup
    arrived or less than `LOOKUP_LEASE_S` before.
-2. The new leader of an indexed partition waits that long before it leads (`partitions.roles`).
+2. The new leader of an indexed partition waits that long before it leads (`partitions.roles`). So
+   does one whose topic, or a deleted topic of that name, had an index a moment ago.
 
 A change of leader that the barrier has missed was committed after the barrier began. So the
 successor was still waiting when the lookup arrived.

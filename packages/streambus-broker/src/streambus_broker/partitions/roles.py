@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 from weakref import WeakValueDictionary
 
 from streambus_broker.controller.election import min_in_sync_of
-from streambus_broker.controller.lease import LOOKUP_LEASE_S
+from streambus_broker.controller.lease import LOOKUP_LEASE_S, NEVER_S
 from streambus_broker.controller.settings import effective_value
 from streambus_broker.log.partition import PartitionLog
 from streambus_broker.log.producers import ProducerStates
@@ -41,6 +41,13 @@ def _has_same_roles(before: TopicRecord, topic: TopicRecord) -> bool:
     return len(minimums) == 1 and (before.partitions, before.copy) == (topic.partitions, topic.copy)
 
 
+def _index_id(topic: TopicRecord | None) -> int | None:
+    """Tells an indexed topic from a later one of the same name; None without an index."""
+    if topic is None or not topic.overrides.get("key_index"):
+        return None
+    return topic.partitions[0].partition_id
+
+
 class ReplicaRoles:
     """Applies the metadata to a broker's replicas.
 
@@ -64,6 +71,7 @@ class ReplicaRoles:
         self.rewind_failed = False
         self._traffic: WeakValueDictionary[str, TopicTraffic] = WeakValueDictionary()  # by topic
         self._applied_topics: dict[str, TopicRecord] = {}
+        self._removed_indexes: dict[str, float] = {}  # when a topic's last lookups end
         self._ids_on_disk: set[int] | None = None  # the partitions with data at the start
         self._dropped_id_max = -1  # a dropped replica may have left records; new ids are higher
 
@@ -74,6 +82,7 @@ class ReplicaRoles:
             return  # a schema change affects no replica and no background job
         node_id = node.config.node_id
         node.backlog.finish()
+        self._note_removed_indexes(each.name for each in (*deleted, *changes.topics))
         for notify in self._subscribers:
             notify(changes)
         self._apply_remote_logs(changes.remote_logs or ())
@@ -113,6 +122,7 @@ class ReplicaRoles:
         """Apply the whole metadata: after a registration, a fencing or a snapshot."""
         node = self._node
         node.backlog.finish()
+        self._note_removed_indexes(self._applied_topics)
         for notify in self._subscribers:
             notify(None)
         self._apply_remote_logs(node.replicas)
@@ -281,14 +291,15 @@ class ReplicaRoles:
         publish_high_watermark(node, replica)
 
     def _awaits_predecessor(self, replica: Replica) -> bool:
-        """Whether an elected replica must stay idle, because another may still answer lookups.
-
-        That includes a new topic, whose name a deleted one may have had.
-        """
+        """Whether an elected replica must stay idle, because another may still answer lookups."""
         node, record, log = self._node, replica.record, replica.stored.log
         is_leading = replica.leading is not None and log.leader_epoch == record.leader_epoch
         is_elected = record.leader == node.config.node_id and not is_leading
-        if not (is_elected and log.settings.key_index and len(node.state.brokers) > 1):
+        if not is_elected or len(node.state.brokers) == 1:
+            return False
+        follows_indexed_leader = log.settings.key_index and record.leader_epoch > 0
+        had_index = node.steady_s() < self._removed_indexes.get(replica.topic, NEVER_S)
+        if not (follows_indexed_leader or had_index):
             return False
         if replica.leads_from is None or replica.leads_from[0] != record.leader_epoch:
             replica.leads_from = record.leader_epoch, node.steady_s() + LOOKUP_LEASE_S
@@ -296,6 +307,16 @@ class ReplicaRoles:
         if remaining_s > 0:
             node.loop.call_later(remaining_s + _TIMER_SLACK_S, self._end_wait, replica)
         return remaining_s > 0
+
+    def _note_removed_indexes(self, names: Iterable[str]) -> None:
+        """Remember the topics that were deleted with an index, or have lost it."""
+        now_s = self._node.steady_s()
+        removed = {name: end_s for name, end_s in self._removed_indexes.items() if end_s > now_s}
+        for name in names:
+            before = _index_id(self._applied_topics.get(name))
+            if before is not None and before != _index_id(self._node.state.topics.get(name)):
+                removed[name] = now_s + LOOKUP_LEASE_S
+        self._removed_indexes = removed
 
     def _end_wait(self, replica: Replica) -> None:
         if self._node.replicas.get(replica.partition_id) is replica and replica.leading is None:
