@@ -61,7 +61,7 @@ class Signal:
             loop = asyncio.get_running_loop()
         except RuntimeError:
             return await self._wait_with_anyio(timeout_s)
-        waiter: asyncio.Future[bool] = loop.create_future()
+        waiter = self._new_waiter(loop)
         self._waiters[waiter] = None
         timer = None if timeout_s is None else loop.call_later(timeout_s, _time_out, waiter)
         try:
@@ -88,6 +88,9 @@ class Signal:
             if not await self.wait(left_s) or left_s == 0:
                 return holds()
         return True
+
+    def _new_waiter(self, loop: asyncio.AbstractEventLoop) -> asyncio.Future[bool]:
+        return loop.create_future()
 
     async def _wait_with_anyio(self, timeout_s: float | None) -> bool:
         if self._event is None:
