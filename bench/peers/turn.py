@@ -29,7 +29,10 @@ from bench.peers.systems import KEYS, SYSTEMS, VALUE, System
 Figures = AsyncIterator[tuple[str, str, float | list[float]]]
 """Each figure's title, unit and value. A list holds the waits of single calls, in seconds."""
 RATE = "records/s"
-_WARM_UP_S, _IDLE_S, _DELIVERY_PAUSE_S = 0.2, 2, 0.005
+_WARM_UP_S = 0.2
+_DELIVERY_PAUSE_S = 0.005
+_SETTLE_S = 1.5
+"""A client is idle only after it has committed its last records, which takes up to a second."""
 _GATHERED, _READ_RECORDS = 20_000, 500
 _WARM_UP_SENDS = 20
 _STREAM_RATE = 2_000
@@ -65,11 +68,19 @@ async def send_from_tasks(system: System, count: int, seconds: float) -> tuple[f
     return len(waits) / (perf_counter() - start_s), waits
 
 
+async def _connected_sender(system: System) -> Callable[[int], object]:
+    """Call this before pinning: a connection that is opened on one core never busy-polls."""
+    send = system.blocking_sender()
+    await asyncio.to_thread(send, next(_numbers))
+    return send
+
+
 async def _send_from_threads(
-    system: System, count: int, seconds: float
+    send: Callable[[int], object], count: int, seconds: float
 ) -> tuple[float, list[float]]:
     """Warm up; then return the rate, and the wait of each send."""
-    send, loop, waits = system.blocking_sender(), asyncio.get_running_loop(), []
+    loop = asyncio.get_running_loop()
+    waits = []
 
     def keep_sending(end_s: float) -> None:
         while (began_s := perf_counter()) < end_s:
@@ -112,20 +123,21 @@ async def _delivery_waits(
     return waits[_WARM_UP_SENDS:]
 
 
-async def _idle(system: System, _seconds: float) -> Figures:
+async def _idle(system: System, seconds: float) -> Figures:
     await system.join()
     await asyncio.gather(*map(system.send, range(64)))
     await _read(system, 64)
     waiting = asyncio.create_task(_read(system, 1))
-    await asyncio.sleep(_WARM_UP_S)
+    await asyncio.sleep(_SETTLE_S)
+    idle_s = 6 * seconds  # includes heartbeats and metadata requests, which are seconds apart
     server_s, client_s = _server_cpu_s(), time.process_time()
-    await asyncio.sleep(_IDLE_S)
+    await asyncio.sleep(idle_s)
     client_s, server_s = time.process_time() - client_s, _server_cpu_s() - server_s
     await system.send(0)
     await waiting
     yield "client memory", "MB", _peak_memory_mb()
-    yield "idle client CPU", "ms/s", client_s / _IDLE_S * 1e3
-    yield "idle server CPU", "ms/s", server_s / _IDLE_S * 1e3
+    yield "idle client CPU", "ms/s", client_s / idle_s * 1e3
+    yield "idle server CPU", "ms/s", server_s / idle_s * 1e3
 
 
 async def _send(system: System, seconds: float) -> Figures:
@@ -134,12 +146,15 @@ async def _send(system: System, seconds: float) -> Figures:
 
 
 async def _blocking(system: System, seconds: float) -> Figures:
-    yield "one blocking send", "ms", (await _send_from_threads(system, 1, seconds / 2))[1]
+    send = await _connected_sender(system)
+    with separate_cores(_server_processes):
+        _, waits = await _send_from_threads(send, 1, seconds / 2)
+    yield "one blocking send", "ms", waits
 
 
 async def _paced(system: System, seconds: float) -> Figures:
     """Both sides sleep between two sends, as in a service with little traffic."""
-    send = system.blocking_sender()
+    send = await _connected_sender(system)
 
     def send_blocking() -> float:
         time.sleep(_DELIVERY_PAUSE_S)
@@ -154,28 +169,41 @@ async def _paced(system: System, seconds: float) -> Figures:
         return perf_counter() - began_s
 
     turns = range(_WARM_UP_SENDS + 1 + int(seconds / 2 / _DELIVERY_PAUSE_S))
-    waits = [await send_async() for _ in turns]
-    yield "paced async send", "ms", waits[_WARM_UP_SENDS:]
-    waits = await asyncio.to_thread(lambda: [send_blocking() for _ in turns])
-    yield "paced blocking send", "ms", waits[_WARM_UP_SENDS:]
+    with separate_cores(_server_processes):
+        async_waits = [await send_async() for _ in turns]
+        blocking_waits = await asyncio.to_thread(lambda: [send_blocking() for _ in turns])
+    yield "paced async send", "ms", async_waits[_WARM_UP_SENDS:]
+    yield "paced blocking send", "ms", blocking_waits[_WARM_UP_SENDS:]
 
 
 async def _delivery_cpu(system: System, seconds: float) -> Figures:
-    """Measure the server's CPU time for each record of a steady stream, sent and delivered."""
+    """Measure the server's CPU time for each record of a steady stream, sent and delivered.
+
+    The member reads on its own, so it already waits when the next record is sent.
+    """
     await system.join()
 
-    async def deliver(count: int) -> None:
+    async def send(count: int) -> None:
         due_s = perf_counter()
         for _ in range(count):
-            await asyncio.gather(_read(system, 1), system.send(next(_numbers)))
             due_s += 1 / _STREAM_RATE
-            time.sleep(max(0, due_s - perf_counter()))  # noqa: ASYNC251 - a loop's timers are too coarse
+            if (pause_s := due_s - perf_counter()) > 0:
+                await asyncio.to_thread(time.sleep, pause_s)  # a loop's timers are too coarse
+            await system.send(next(_numbers))
 
-    await deliver(int(_WARM_UP_S * _STREAM_RATE))
-    count = int(seconds * _STREAM_RATE)
+    async def read(count: int) -> None:
+        for _ in range(count):
+            await _read(system, 1)
+
+    count = int(_WARM_UP_S * _STREAM_RATE)
+    await asyncio.gather(read(count), send(count))
+    count = int(2 * seconds * _STREAM_RATE)
     cpu_s = _server_cpu_s()
-    await deliver(count)
+    began_s = perf_counter()
+    await asyncio.gather(read(count), send(count))
+    rate = count / (perf_counter() - began_s)
     yield "server CPU per delivered record", "µs", (_server_cpu_s() - cpu_s) / count * 1e6
+    yield "stream of single records", RATE, rate
 
 
 async def _delivery(system: System, seconds: float) -> Figures:
@@ -209,11 +237,12 @@ async def _tasks(system: System, seconds: float) -> Figures:
 
 async def _few_threads(system: System, seconds: float) -> Figures:
     for count in 2, 4, 8:
-        yield f"{count} threads", RATE, (await _send_from_threads(system, count, seconds / 2))[0]
+        rate, _ = await _send_from_threads(system.blocking_sender(), count, seconds / 2)
+        yield f"{count} threads", RATE, rate
 
 
 async def _threads(system: System, seconds: float) -> Figures:
-    rate, waits = await _send_from_threads(system, 16, seconds)
+    rate, waits = await _send_from_threads(system.blocking_sender(), 16, seconds)
     yield "16 threads", RATE, rate
     yield "16 threads, wait", "ms", waits
 
@@ -270,8 +299,11 @@ MEASUREMENTS = {
     "submit": _submit,
 }
 """Light parts come first, because heavy ones leave work in the server and raise the peak memory."""
-_PINNED = ("idle", "send", "blocking", "paced", "delivery", "delivery-cpu")
-"""Waking another core takes as long as a send, so the kernel's placement would decide these."""
+_PINNED = ("idle", "send", "delivery", "delivery-cpu")
+"""Waking another core takes as long as a send, so the kernel's placement would decide these.
+
+The parts ``blocking`` and ``paced`` pin the processes themselves, after `_connected_sender`.
+"""
 OURS_ONLY = ("queue", "few-threads", "many-tasks", "gather", "first-gather", "submit")
 
 
