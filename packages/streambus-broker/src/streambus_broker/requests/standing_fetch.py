@@ -68,7 +68,8 @@ class StandingFetch(Wait):
 
     def wake(self) -> None:
         """Push the due partition's records, or let the request respond."""
-        session, connection = self._session, self._call.connection
+        session = self._session
+        connection = self._call.connection
         if session.push is not self or session.poll.is_completed:
             return
         fetch: WaitingFetch = session.poll
@@ -90,14 +91,17 @@ class StandingFetch(Wait):
             fetch.wake()
 
     def _may_push(self) -> bool:
-        session, connection = self._session, self._call.connection
+        session = self._session
+        connection = self._call.connection
         is_allowed = connection.ready and session.access == connection.access
         is_slow = connection.account.is_blocked or self._node.server.memory.is_tight
         return is_allowed and not is_slow and len(session.due) == 1
 
     def _push(self, fetch: WaitingFetch) -> bool:
         """Read and send the due partition; return whether the request may go on waiting."""
-        session, call, reader = self._session, self._call, self._reader
+        session = self._session
+        call = self._call
+        reader = self._reader
         entry: CachedPartition
         [entry] = session.due
         log = self._node.logs.get(entry.key)
@@ -138,7 +142,8 @@ def lacks_one_record(session: ConsumerSession) -> bool:
         return False
     entry: CachedPartition
     [entry] = session.due
-    log, offset = entry.log, entry.wanted[2]
+    log = entry.log
+    offset = entry.wanted[2]
     if log is None or (session.options.committed and log.transactions.open):
         return False
     last_offset = log.high_watermark - 1

@@ -66,7 +66,8 @@ class LoneSend(ResponseFuture):
 
     def write(self) -> None:
         """Number the record, and write its request. An error goes to the sender."""
-        core, attempt = self._core, self.attempt
+        core = self._core
+        attempt = self.attempt
         key, value, headers, timestamp_ms, _ = attempt.record
         try:
             core.accumulator.lone = self
@@ -102,7 +103,8 @@ class LoneSend(ResponseFuture):
 
     def _acknowledge(self, offset: int, append_time_ms: int = -1) -> None:
         try:
-            sender, node_id = self._core.sender, self._exchange.pipeline.node_id
+            sender = self._core.sender
+            node_id = self._exchange.pipeline.node_id
             self.sent = sender.acknowledge_lone(self.attempt, node_id, offset, append_time_ms)
             self._exit()
         except BaseException:
