@@ -175,13 +175,13 @@ def test_one_request_serves_many_records(brokers, group):
 
 
 @pytest.mark.parametrize(
-    ("prefetch_bytes_max", "count_max"), [(2 * PUSH_BYTES_MAX, 3), (2**24, 17)]
+    ("prefetch_bytes_max", "count_max"), [(2 * PUSH_BYTES_MAX, 3), (2**24, 129)]
 )
 def test_slow_reader_gets_a_bounded_number_of_pushes(prefetch_bytes_max, count_max):
     async def scenario(pair):
         await pair.stand()
         connection = session_of(pair).connection
-        values = [b"%04d" % number * 1000 for number in range(40)]
+        values = [b"%04d" % number * 100 for number in range(count_max + 20)]
         for value in values:
             await pair.send(value)
         [fetch] = pair.consumer._in_flight.values()
@@ -191,6 +191,20 @@ def test_slow_reader_gets_a_bounded_number_of_pushes(prefetch_bytes_max, count_m
         assert await pair.read(len(values)) == values
 
     simulate(scenario, prefetch_bytes_max=prefetch_bytes_max)
+
+
+def test_consumer_may_close_as_soon_as_a_push_has_resumed_it(address, new_topic):
+    async def scenario():
+        topic = new_topic()
+        async with AsyncProducer(address, acks=1) as producer:
+            async with AsyncConsumer(address, topic, start="earliest") as consumer:
+                pair = Pair(topic, producer, consumer)
+                await pair.stand()
+                sent = asyncio.create_task(pair.send(b"last"))
+                assert await pair.read() == [b"last"]
+            await sent
+
+    asyncio.run(scenario())
 
 
 def test_blocked_connection_gets_no_push():

@@ -267,7 +267,13 @@ from streambus_protocol._messages.lookups import (
     LookupRequest,
     LookupResponse,
 )
-from streambus_protocol._messages.pushes import PUSH_BYTES_MAX, FetchPush, decode_push, encode_push
+from streambus_protocol._messages.pushes import (
+    PUSH_BYTES_MAX,
+    FetchPush,
+    decode_push,
+    encode_push,
+    offset_after,
+)
 from streambus_protocol._messages.queues import (
     ABANDONED,
     CAPPED_RELEASE,
@@ -790,6 +796,7 @@ __all__ = [
     "is_late_commit",
     "iterate_batches",
     "negotiate",
+    "offset_after",
     "pack_value",
     "plain_fetched",
     "plain_produced",

@@ -508,10 +508,10 @@ class Connection(asyncio.Protocol):
 
     def push(self, frame: bytes) -> None:
         """Send a frame for a request that stays pending, after any buffered responses."""
-        if self._out:
+        if self._out or self._serving:
             self._out.append(frame)
-        else:
-            self.respond(frame)
+        elif not self.transport.is_closing():
+            self._send(frame)
 
     def respond_deferred(self, frame: bytes) -> None:
         """Send the response to a request that was counted as pending.

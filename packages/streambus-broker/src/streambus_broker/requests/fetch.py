@@ -239,7 +239,8 @@ class FetchApi:
         if not log.leads and batches:
             self.follower_reads += 1
             self.follower_read_bytes += len(batches)
-        return FetchedPartition(0, None, watermark, start, batches, NO_REPLICA, next_offset)
+        fields = 0, None, watermark, start, batches, NO_REPLICA, next_offset
+        return tuple.__new__(FetchedPartition, fields)
 
 
 def _wake_all(due: list[Wait]) -> None:

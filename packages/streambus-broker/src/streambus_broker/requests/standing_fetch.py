@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Protocol
 
 from streambus_broker.log.delayed_fetch import Wait
 from streambus_broker.partitions.consumer_sessions import NO_REPLICA
-from streambus_protocol import PUSH_BYTES_MAX, encode_push, read_batch_header
+from streambus_protocol import PUSH_BYTES_MAX, encode_push, offset_after
 
 if TYPE_CHECKING:
     from streambus_broker.network.calls import Call
@@ -117,7 +117,7 @@ class StandingFetch(Wait):
         if not batches:
             return False
         if next_offset < 0:
-            next_offset = _offset_after(batches)
+            next_offset = offset_after(batches)
         push = entry.slot, end, start, next_offset, batches
         call.connection.push(encode_push(call.version, call.correlation_id, push))
         reader.record_bytes += len(batches)
@@ -148,12 +148,3 @@ def lacks_one_record(session: ConsumerSession) -> bool:
         return False
     last_offset = log.high_watermark - 1
     return bool(log.local_start_offset <= offset == last_offset)
-
-
-def _offset_after(batches: bytes) -> int:
-    header = read_batch_header(batches, 0)
-    position = header.length
-    while position < len(batches):
-        header = read_batch_header(batches, position)
-        position += header.length
-    return header.base_offset + header.last_offset_delta + 1

@@ -5,6 +5,7 @@ from __future__ import annotations
 import struct
 
 from streambus_protocol._messages.apis import ApiKey
+from streambus_protocol._records.header import BATCH_EXTENT
 from streambus_protocol._tuples import NamedTuple
 from streambus_protocol._wire.frame import HEADER, FrameFlags
 from streambus_protocol.errors import MalformedFrameError
@@ -45,6 +46,17 @@ def encode_push(version: int, correlation_id: int, push: tuple[int, int, int, in
         length, _FETCH, version, _FLAGS, correlation_id, slot, end, start, next_offset
     )
     return head + batches
+
+
+def offset_after(batches: bytes) -> int:
+    """Return the ``next_offset`` of a push of whole batches, which a log has validated."""
+    position = 0
+    while True:
+        base_offset, length, last_offset_delta = BATCH_EXTENT.unpack_from(batches, position)
+        position += length or len(batches)  # the client rejects a damaged header
+        if position >= len(batches):
+            next_offset: int = base_offset + last_offset_delta + 1
+            return next_offset
 
 
 def decode_push(body: bytes) -> FetchPush:

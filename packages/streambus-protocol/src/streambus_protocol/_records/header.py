@@ -42,6 +42,8 @@ PREFIX = struct.Struct(">qiQ")
 CHECKSUMMED_FROM = PREFIX.size
 """The checksum covers every byte from here to the end of the batch."""
 CHECKSUMMED_HEADER = struct.Struct(">IBBHIIIqqqihH")
+BATCH_EXTENT = struct.Struct(">q12xI8xI")
+"""Three fields of the header: base offset, length and last offset delta."""
 BATCH_MAGIC_AT = 24
 """The position of the magic byte in a batch."""
 BATCH_PRODUCER_AT = 56
