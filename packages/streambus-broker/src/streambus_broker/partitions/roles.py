@@ -297,7 +297,8 @@ class ReplicaRoles:
         is_elected = record.leader == node.config.node_id and not is_leading
         if not is_elected or len(node.state.brokers) == 1:
             return False
-        follows_indexed_leader = log.settings.key_index and record.leader_epoch > 0
+        is_first_leader = record.partition_epoch == 0
+        follows_indexed_leader = log.settings.key_index and not is_first_leader
         had_index = node.steady_s() < self._removed_indexes.get(replica.topic, NEVER_S)
         if not (follows_indexed_leader or had_index):
             return False
