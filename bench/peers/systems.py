@@ -59,7 +59,7 @@ class System(AsyncExitStack):
         await self.join()
 
     async def read(self, count_max: int) -> int:
-        """Wait for records as the group's member; return their number."""
+        """Wait for records as the group's member; return their number, or 0 after `_WAIT_S`."""
         raise NotImplementedError
 
 
@@ -136,7 +136,10 @@ class _JetStream(System):
         self._member = await self._stream.pull_subscribe(f"{self.topic}.*", "group", config=config)
 
     async def read(self, count_max: int) -> int:
-        messages = await self._member.fetch(count_max, timeout=_WAIT_S)
+        try:
+            messages = await self._member.fetch(count_max, timeout=_WAIT_S)
+        except TimeoutError:
+            return 0
         await messages[-1].ack()
         return len(messages)
 
@@ -167,9 +170,12 @@ class _RedisStream(System):
         if len(self._pending) >= _REDIS_ACK_RECORDS:
             await self._client.xack(self.topic, "group", *self._pending)
             self._pending = []
-        [[_, entries]] = await self._client.xreadgroup(
+        streams = await self._client.xreadgroup(
             "group", "member", {self.topic: ">"}, count=count_max, block=_WAIT_S * 1000
         )
+        if not streams:
+            return 0
+        [[_, entries]] = streams
         self._pending += [entry_id for entry_id, _ in entries]
         return len(entries)
 

@@ -124,10 +124,14 @@ async def _delivery_waits(
 
 
 async def _idle(system: System, seconds: float) -> Figures:
+    async def wait_for_record() -> None:
+        while not await system.read(1):
+            pass
+
     await system.join()
     await asyncio.gather(*map(system.send, range(64)))
     await _read(system, 64)
-    waiting = asyncio.create_task(_read(system, 1))
+    waiting = asyncio.create_task(wait_for_record())
     await asyncio.sleep(_SETTLE_S)
     idle_s = 6 * seconds  # includes heartbeats and metadata requests, which are seconds apart
     server_s, client_s = _server_cpu_s(), time.process_time()
