@@ -135,6 +135,12 @@ def precompile_share(config):
             importlib.import_module(".".join(file.relative_to(TESTS.parent).with_suffix("").parts))
 
 
+def freeze_survivors():
+    """Exempt what outlives a test file, such as modules and caches, from later collections."""
+    gc.collect()
+    gc.freeze()
+
+
 @pytest.hookimpl(wrapper=True, trylast=True)
 def pytest_collection(session):
     """Exempt the collected tests from garbage collections, and make those less frequent.
@@ -146,8 +152,7 @@ def pytest_collection(session):
         precompile_share(session.config)
         return (yield)
     finally:
-        gc.collect()
-        gc.freeze()
+        freeze_survivors()
         gc.set_threshold(10_000, 5, 20)
         gc.enable()
 
@@ -176,12 +181,14 @@ def pytest_runtest_call():
 
 
 @pytest.hookimpl(wrapper=True)
-def pytest_runtest_teardown(item):
+def pytest_runtest_teardown(item, nextitem):
     exit_after_timeout(item)
     try:
         with violations.raised():
             return (yield)
     finally:
+        if nextitem is not None and nextitem.path != item.path:
+            freeze_survivors()
         faulthandler.cancel_dump_traceback_later()
 
 

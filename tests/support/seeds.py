@@ -87,7 +87,6 @@ def simulate(
             if tally.seeds % _PROGRESS_SEEDS == 0 and tally.seeds < options.seeds:
                 print(tally.line(), flush=True)
     finally:
-        gc.unfreeze()
         gc.enable()
     print(tally.line())
     for title, counts in (("what happened", tally.counts), ("what was done", tally.work)):
