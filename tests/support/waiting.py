@@ -6,6 +6,7 @@ from collections.abc import Callable
 from typing import TypeVar
 
 T = TypeVar("T")
+_PAUSE_S_MAX = 0.1
 
 
 def wait_until(
@@ -15,12 +16,20 @@ def wait_until(
     *,
     pause_s: float = 0.01,
 ) -> T:
-    """Wait until a condition gives a true value, and return that; fail if it never does."""
-    deadline = time.monotonic() + timeout_s
-    while not (found := condition()):
-        assert time.monotonic() < deadline, f"{what}: not within {timeout_s:g} s"
-        time.sleep(pause_s)
-    return found
+    """Wait until a condition gives a true value, and return that; fail if it never does.
+
+    A long wait for an expensive condition pauses longer than ``pause_s``, unless that is zero.
+    """
+    began_s = time.monotonic()
+    while True:
+        cpu_s = time.thread_time()
+        if found := condition():
+            return found
+        cost_s = time.thread_time() - cpu_s
+        waited_s = time.monotonic() - began_s
+        assert waited_s < timeout_s, f"{what}: not within {timeout_s:g} s"
+        backoff_s = min(50 * cost_s, waited_s / 4, _PAUSE_S_MAX) if pause_s else 0
+        time.sleep(max(pause_s, backoff_s))
 
 
 def run_in_loop(loop, coroutine):
