@@ -26,11 +26,11 @@ START_S_MAX = 90.0
 _numbers = itertools.count()
 
 
-@pytest.fixture(scope="package")
+@pytest.fixture(scope="module")
 def shared_broker() -> Iterator[EmbeddedBroker]:
     """A broker for all tests that only need topics of their own.
 
-    It stops after this package's tests, because an idle broker with many topics still uses CPU.
+    Each file gets a new one, because an idle broker with many topics and groups still uses CPU.
     """
     with EmbeddedBroker() as broker:
         yield broker
