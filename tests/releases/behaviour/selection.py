@@ -97,6 +97,28 @@ def _is_test(statement):
     return isinstance(statement, _DEFINITIONS) and statement.name.startswith(("test_", "Test"))
 
 
+class _Unsliced(ast.NodeTransformer):
+    """Removes the uses of `tests.support.slices`, which change only what CI runs."""
+
+    def visit_FunctionDef(self, node):
+        node.decorator_list = [x for x in node.decorator_list if ast.unparse(x) != "full_only"]
+        return self.generic_visit(node)
+
+    def visit_Call(self, node):
+        self.generic_visit(node)
+        node.keywords = [x for x in node.keywords if ast.unparse(x) != "marks=full_only"]
+        match node:
+            case ast.Call(ast.Name("sliced")):
+                return next(each.value for each in node.keywords if each.arg == "full")
+            case ast.Call(ast.Attribute(ast.Name("pytest"), "param"), values, []):
+                return values[0] if len(values) == 1 else ast.Tuple(values, ast.Load())
+        return node
+
+
+def _full_form(test):
+    return ast.dump(_Unsliced().visit(ast.parse(ast.unparse(test))))
+
+
 class Module:
     """A Python file of a test suite."""
 
@@ -123,9 +145,11 @@ class Module:
         return {name for name, each in self.tests.items() if each not in internal}
 
     def tests_edited_in(self, other):
-        """The tests that another version lacks or changes."""
-        kept = set(map(ast.dump, other.tests.values()))
-        return {name for name, each in self.tests.items() if ast.dump(each) not in kept}
+        """The tests that another version lacks or changes, other than by slicing them."""
+        same = set(map(ast.dump, other.tests.values()))
+        changed = {name for name, each in self.tests.items() if ast.dump(each) not in same}
+        kept = {_full_form(other.tests[name]) for name in changed & other.tests.keys()}
+        return {name for name in changed if _full_form(self.tests[name]) not in kept}
 
     def tolerant_source(self, surface):
         """The source, changed so that a removed internal name fails only the tests that use it."""

@@ -3,6 +3,7 @@
 import pytest
 
 from tests.releases.behaviour import suite
+from tests.releases.behaviour.selection import Module
 
 RELEASED = """
 import pytest
@@ -49,3 +50,20 @@ def test_slice_has_the_edited_and_the_removed_tests(tmp_path, edit):
     today = tree(tmp_path / "today", RELEASED.replace(*edit))
     release = tree(tmp_path / "release", RELEASED)
     assert suite.prepare(release, suite.surface_of("0.9.0"), True, today) == [CHANGED]
+
+
+@pytest.mark.parametrize(
+    ("released", "today", "is_edited"),
+    [
+        ("", "@full_only", False),
+        ("@cases(range(4))", "@cases(range(sliced(ci=1, full=4)))", False),
+        ("@cases(range(4))", "@cases(range(sliced(ci=1, full=3)))", True),
+        ("@cases([1, 2])", "@cases([1, pytest.param(2, marks=full_only)])", False),
+        ("@cases([(1, 2)])", "@cases([pytest.param(1, 2, marks=full_only)])", False),
+        ("@cases([(1, 2)])", "@cases([pytest.param(1, 3, marks=full_only)])", True),
+        ("@cases([1])", "@cases([pytest.param(1, marks=pytest.mark.skip)])", True),
+    ],
+)
+def test_slicing_a_test_is_no_edit(released, today, is_edited):
+    before, after = (Module(f"{each}\ndef test_it(): pass") for each in (released, today))
+    assert before.tests_edited_in(after) == ({"test_it"} if is_edited else set())
