@@ -15,6 +15,7 @@ import pytest
 
 from tests.chaos import disk, health, ledger, logs, network, tools, worker_group
 from tests.chaos.load import UNKNOWN, Sender, evaluate, number_of
+from tests.support.slices import full_only
 
 ROOT = Path(__file__).parents[2]
 
@@ -46,6 +47,7 @@ def test_nothing_is_lost_in_a_few_seconds_of_chaos(tmp_path: Path) -> None:
     assert told["problems"] == []
 
 
+@full_only
 @pytest.mark.timeout(600)  # as above
 def test_interrupted_run_checks_its_partial_results(tmp_path: Path) -> None:
     result = tmp_path / "result.json"

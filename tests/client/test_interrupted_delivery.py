@@ -1,7 +1,6 @@
 """Ctrl-C or a cancellation at any point of a read neither skips nor repeats a record."""
 
 import asyncio
-import os
 from contextlib import suppress
 from itertools import count, product
 
@@ -11,6 +10,7 @@ from streambus_client import AsyncConsumer, Consumer, Producer, Topic
 from streambus_client.errors import DecodeError
 from tests.client.both import maybe_await
 from tests.client.interrupting import signalled
+from tests.support.slices import full_only
 
 BATCHES = [[b"0", b"1", b"\xff", b"3"], [b"4"]]  # one value is not text
 COUNT = 5
@@ -72,17 +72,26 @@ class Reader:
             pytest.fail("the iteration ended early")
 
 
-def cases():
-    """Every combination of any three parameters; ``hatch run drills`` combines all four.
+IN_CI = (
+    "blocking-alone-bytes-iterate",
+    "blocking-alone-bytes-until",
+    "blocking-alone-typed-batches",
+    "blocking-member-bytes-poll",
+    "async-alone-bytes-batches",
+    "async-alone-typed-iterate",
+    "async-member-bytes-until",
+    "cancelled-alone-typed-poll",
+    "cancelled-member-bytes-batches",
+)
 
-    The blocking consumer is generated from the async one, so the two share the combinations.
-    """
+
+def cases():
     kinds, ways = ("blocking", "async", "cancelled"), ("poll", "iterate", "batches", "until")
     for kind, in_group, typed, way in product(kinds, (False, True), (False, True), ways):
-        is_even = (in_group + typed + ways.index(way)) % 2 == 0
-        if is_even == (kind == "async") or os.environ.get("STREAMBUS_TEST_DRILLS"):
-            name = kind, "member" if in_group else "alone", "typed" if typed else "bytes", way
-            yield pytest.param(kind, in_group, typed, way, id="-".join(name))
+        parts = kind, "member" if in_group else "alone", "typed" if typed else "bytes", way
+        name = "-".join(parts)
+        marks = () if name in IN_CI else full_only
+        yield pytest.param(kind, in_group, typed, way, id=name, marks=marks)
 
 
 @pytest.mark.parametrize(("kind", "in_group", "typed", "way"), list(cases()))

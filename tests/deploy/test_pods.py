@@ -24,6 +24,7 @@ from tests.repository.conftest import ROOT
 from tests.repository.test_kubernetes import by_name
 from tests.support.kafka_client import KafkaClient
 from tests.support.ports import free_ports
+from tests.support.slices import full_only
 from tests.support.waiting import wait_until
 
 
@@ -183,7 +184,11 @@ def test_settings_override_the_charts_kafka_address(tmp_path):
         assert pods.kafka_addresses() == {("own.example", 1)}
 
 
-@pytest.mark.parametrize("more", [{}, {"processes": 2}], ids=["one process", "two processes"])
+@pytest.mark.parametrize(
+    "more",
+    [pytest.param({}, marks=full_only), {"processes": 2}],
+    ids=["one process", "two processes"],
+)
 def test_a_volume_that_has_run_secured_opens_only_on_request(tmp_path, more):
     size = {"replicas": 1, "voters": 1}
     write_files(tmp_path / "secret", Authority.create().files())

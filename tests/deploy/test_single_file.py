@@ -13,6 +13,7 @@ import pytest
 
 from streambus_client import Consumer, Producer
 from tests.repository.test_distributions import wheel_of
+from tests.support.slices import sliced
 from tools import single_file, single_file_start
 
 if TYPE_CHECKING:
@@ -25,7 +26,10 @@ pytestmark = pytest.mark.timeout(900)  # the first test builds the file
 def packed(built: dict[str, Path], tmp_path_factory: pytest.TempPathFactory) -> Path:
     target = tmp_path_factory.mktemp("built") / "streambus.pyz"
     wheels = [wheel_of(built[f"streambus-{name}"]) for name in single_file.MEMBERS]
-    single_file.build(target, wheels)
+    extras = sliced(ci=("streambus-broker[backup]",), full=single_file.EXTRAS)
+    with pytest.MonkeyPatch.context() as patch:  # compiling the other extras is most of the work
+        patch.setattr(single_file, "EXTRAS", extras)
+        single_file.build(target, wheels)
     return target
 
 

@@ -1,7 +1,8 @@
 """The examples of docs/kafka/engines.md, and the engines that run them.
 
-``hatch run fetch-engines`` fetches the engines into the cache. Without them the tests are
-skipped, except under ``hatch run kafka:test``, which fetches them itself.
+``hatch run fetch-engines`` fetches ClickHouse into the cache, and with ``STREAMBUS_TEST_FULL=1``
+also Spark and Flink. Without them the tests are skipped, except under ``hatch run kafka:test``,
+which fetches them itself.
 """
 
 import os
@@ -16,6 +17,7 @@ from tests.kafka.conftest import EXAMPLES, JAVA_LOGIN, PASSWORD
 from tests.repository.conftest import ROOT
 from tests.repository.test_guides import ADDRESS
 from tests.support.kafka import FRUGAL_JVM, KafkaMissingError, jars_of, jars_with, python_with
+from tests.support.slices import sliced
 from tests.support.teams import with_login
 
 GUIDE = (ROOT / "docs/kafka/engines.md").read_text(encoding="utf-8")
@@ -114,8 +116,8 @@ def start_clickhouse(site):
 
 if __name__ == "__main__":
     os.environ["STREAMBUS_TEST_KAFKA"] = "1"
-    for name, fetch in ENGINES.items():
+    for name in sliced(ci=["ClickHouse"], full=ENGINES):
         try:
-            fetch()
+            ENGINES[name]()
         except KafkaMissingError as error:
             print(f"{name}: its test will be SKIPPED: {error}")

@@ -28,6 +28,7 @@ from tests.kafka.engines import (
     start_spark,
 )
 from tests.support.postgres import Postgres, find_programs
+from tests.support.slices import full_only
 from tests.support.teams import add_printed_grants
 
 pytestmark = pytest.mark.timeout(3600)
@@ -172,11 +173,13 @@ def check_topic(site, guide, topic, expected):
     assert partitions == native
 
 
+@full_only
 def test_spark_keeps_every_value(request):
     with running(request, "Spark", start_spark, "murmur2", rows(21)) as (site, guide, _):
         check_topic(site, guide, guide.current_orders, by_id(site.table) | dict.fromkeys(DELETED))
 
 
+@full_only
 def test_flink_keeps_every_value(request):
     start = partial(start_flink, sql="\n".join(blocks("Flink", "sql")))
     in_utc = [row | {"paid": row["paid"] and row["paid"].astimezone(UTC)} for row in rows(21)]

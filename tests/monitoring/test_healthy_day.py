@@ -10,6 +10,7 @@ from streambus_client import QueueConsumer
 from tests.monitoring.replay import HOUR, Phase, replay, scrape, scrape_when, total
 from tests.monitoring.server import needs_prometheus
 from tests.monitoring.sites import Site
+from tests.support.slices import IS_FULL
 
 NIGHTLY = 'group="report"'
 
@@ -94,6 +95,10 @@ def act_out_day(site):
 def test_a_healthy_day_is_quiet_but_a_missed_nightly_run_is_not(tmp_path):
     with Site(tmp_path, "bus", 3) as site:
         phases = list(act_out_day(site))
-    assert not replay(tmp_path, *phases)
+    if IS_FULL:
+        assert not replay(tmp_path, *phases)
+    else:  # evaluating the rules in every minute of a day is most of the work
+        assert not replay(tmp_path, *phases[:2], step_minutes=10)
+        assert not replay(tmp_path, *phases[2:])
     missed = only_nightly_job_waits(27 * HOUR + 1, phases[0].first, phases[0].last)
     assert replay(tmp_path, missed, step_minutes=30) == {"StreambusGroupStopped"}

@@ -13,7 +13,8 @@ from streambus_storage import LSMTree, repair
 from tests.broker.conftest import config_for
 from tests.recovery.support import command, run_recover
 from tests.releases import samples
-from tests.releases.archive import RELEASES, expected_of, unpack
+from tests.releases.archive import LATEST, NEWEST_FIRST, RELEASES, expected_of, unpack
+from tests.support.slices import sliced
 
 
 @pytest.fixture
@@ -26,7 +27,7 @@ def files(folder):
     return {each: each.is_file() and each.read_bytes() for each in folder.rglob("*")}
 
 
-@pytest.mark.parametrize("release", RELEASES)
+@pytest.mark.parametrize("release", sliced(ci=[LATEST, NEWEST_FIRST[-1]], full=RELEASES))
 def test_a_survivor_of_an_earlier_release_serves_everything(release, tmp_path):
     folder, expected = unpack(release, "cluster-kill", tmp_path), expected_of(release)
     expected = expected["cluster-kill"]

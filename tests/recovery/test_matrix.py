@@ -20,15 +20,20 @@ from tests.recovery.recoveries import (
     RECOVERIES,
     AtomicPromotion,
     ForcedPromotion,
+    LoneRepair,
     Restore,
+    UncleanElection,
     node_of,
 )
 from tests.remote.support import TIERED, start_tiering, until_remote
+from tests.support.slices import IS_FULL
 
 SAFE = [b"safe", b"safe debit"]
 NEW = [b"new %d" % number for number in range(10)]
 """More than were lost: no stale offset is out of range."""
 DEBIT = b"at risk debit"
+TIERED_IN_CI = (Restore, ForcedPromotion, UncleanElection, LoneRepair)
+"""CI runs each recovery once: these with tiered storage, and the others without."""
 
 
 async def register(site, name):
@@ -152,6 +157,9 @@ def tiered(request):
 
 @pytest.fixture(scope="module", params=RECOVERIES, ids=lambda each: each.__name__)
 def seen(request, tiered):
+    is_in_slice = tiered == (request.param in TIERED_IN_CI)
+    if not (is_in_slice or IS_FULL):
+        pytest.skip("needs STREAMBUS_TEST_FULL=1")
     recovery = request.param(tiered=tiered)
     found = SimpleNamespace(recovery=recovery)
 

@@ -24,7 +24,8 @@ def folder_name(release):
     return release["commit" if "fingerprint" in release else "version"]
 
 
-LATEST = folder_name(json.loads((FOLDER / "releases.json").read_text())[0])
+NEWEST_FIRST = [folder_name(each) for each in json.loads((FOLDER / "releases.json").read_text())]
+LATEST = NEWEST_FIRST[0]
 
 
 def expected_of(release):

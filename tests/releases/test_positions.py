@@ -27,6 +27,7 @@ from tests.connect.pipeline import Running
 from tests.releases import archive, positions, samples
 from tests.releases.positions import COUNT
 from tests.support.postgres import Postgres, find_programs
+from tests.support.slices import sliced
 
 RELEASES = [each for each in archive.RELEASES if "connectors" in archive.expected_of(each)]
 ALL = list(range(3 * COUNT))
@@ -89,7 +90,7 @@ class Site(ExitStack):
         return [each.get("after", each)["id"] for each in self.values(topic)]
 
 
-@pytest.fixture(scope="module", params=RELEASES)
+@pytest.fixture(scope="module", params=sliced(ci=[archive.LATEST], full=RELEASES))
 def opened(request, tmp_path_factory):
     folder = tmp_path_factory.mktemp("sample")
     with Site() as site:

@@ -16,8 +16,9 @@ from streambus_connect._config.connector import load_connector
 from streambus_connect._config.file import read_sections
 from streambus_storage import LSMTree
 from tests.releases import samples
-from tests.releases.archive import RELEASES, expected_of, unpack
+from tests.releases.archive import LATEST, NEWEST_FIRST, RELEASES, expected_of, unpack
 from tests.releases.forked_brokers import fork_server
+from tests.support.slices import full_only, sliced
 
 
 @pytest.fixture(scope="module")
@@ -27,16 +28,28 @@ def forked():
         yield partial(samples.Brokers, spawn=spawn)
 
 
+def oldest_with(sample):
+    return [each for each in NEWEST_FIRST if sample in expected_of(each)][-1]
+
+
+def marks_of(release, sample):
+    """CI opens all of the last release, the oldest of each kind, and the basics of the others."""
+    is_oldest = release == oldest_with(sample) and not sample.endswith("-stop")
+    is_basic = sample in ("tree-kill", "raft-kill", "single-kill")
+    return () if release == LATEST or is_oldest or is_basic else full_only
+
+
 def each_sample(*kinds):
     cases = [
-        (release, sample, expected)
+        pytest.param(
+            release, sample, expected, id=f"{release}-{sample}", marks=marks_of(release, sample)
+        )
         for release in RELEASES
         for sample, expected in expected_of(release).items()
         if sample.split("-")[0] in kinds
     ]
     assert cases
-    ids = [f"{release}-{sample}" for release, sample, _ in cases]
-    return pytest.mark.parametrize(("release", "sample", "expected"), cases, ids=ids)
+    return pytest.mark.parametrize(("release", "sample", "expected"), cases)
 
 
 def read(brokers, expected):
@@ -179,7 +192,7 @@ def test_a_backup_is_restored(release, sample, expected, tmp_path, forked):
         assert read(brokers, expected) == expected
 
 
-@pytest.mark.parametrize("release", RELEASES)
+@pytest.mark.parametrize("release", sliced(ci=[LATEST, NEWEST_FIRST[-1]], full=RELEASES))
 def test_a_single_broker_grows_into_a_cluster_with_its_records(release, tmp_path, forked):
     folder, expected = unpack(release, "single-kill", tmp_path), expected_of(release)["single-kill"]
     first, second = local_addresses(2)

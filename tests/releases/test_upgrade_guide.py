@@ -10,6 +10,7 @@ import pytest
 from streambus_broker.demo.cluster import local_addresses
 from tests.releases import samples
 from tests.releases.archive import ROOT, UV, files_of, installed, run
+from tests.support.slices import full_only
 from tools import versions_document
 
 GUIDE = ROOT / "docs/operations/upgrading.md"
@@ -27,7 +28,9 @@ def modules(environment):
 
 
 @pytest.mark.timeout(900)
-@pytest.mark.parametrize(("release", "is_bundle"), [("12d05ce1", False), ("ef0dfa7e", True)])
+@pytest.mark.parametrize(
+    ("release", "is_bundle"), [pytest.param("12d05ce1", False, marks=full_only), ("ef0dfa7e", True)]
+)
 def test_upgrade_and_rollback(release, is_bundle, tmp_path):
     python, environment = installed(release, tmp_path, "pip"), tmp_path / "venv"
     if is_bundle:

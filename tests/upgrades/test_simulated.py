@@ -6,6 +6,7 @@ import pytest
 
 from tests.cluster.mutant_injection import injected
 from tests.support.seeded_bugs import Mutant
+from tests.support.slices import sliced
 from tests.upgrades.releases import EARLIER_LEVELS
 from tests.upgrades.scenario import UpgradeScenario
 
@@ -40,7 +41,9 @@ MUTANTS = [
 ]  # fmt: skip
 
 
-@pytest.mark.parametrize("seed", EARLIER_LEVELS)  # one from each level
+@pytest.mark.parametrize(
+    "seed", sliced(ci=[EARLIER_LEVELS[0], EARLIER_LEVELS[-1]], full=EARLIER_LEVELS)
+)  # one from each level
 def test_upgrade_and_rollback_succeed_under_faults(seed: int) -> None:
     outcome = UpgradeScenario(seed, 10.0).run()
     assert outcome.counts["back"] > 0

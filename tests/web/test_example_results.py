@@ -7,6 +7,7 @@ import pytest
 
 from tests.kafka.conftest import Site
 from tests.support.postgres import Postgres, find_programs
+from tests.support.slices import full_only
 from tests.web.shop import Shop
 
 pytestmark = pytest.mark.skipif(not find_programs(), reason="needs PostgreSQL")
@@ -23,7 +24,13 @@ def servers(tmp_path_factory):
 @pytest.mark.parametrize(
     ("name", "table", "results", "states"),
     [
-        ("django_shop", "shop_order", "django.mail.results", ("READY", "SUCCESSFUL")),
+        pytest.param(
+            "django_shop",
+            "shop_order",
+            "django.mail.results",
+            ("READY", "SUCCESSFUL"),
+            marks=full_only,
+        ),
         ("fastapi_shop", "orders", "shop.results", ("pending", "done")),
     ],
     ids=["django", "fastapi"],

@@ -9,6 +9,7 @@ import pytest
 from streambus_client import Lookup
 from tests.support.ports import free_ports
 from tests.support.postgres import Postgres, find_programs
+from tests.support.slices import full_only
 from tests.support.teams import Team, add_printed_grants
 from tests.web.shop import Shop, collector, paths_with_jobs
 
@@ -33,7 +34,7 @@ create constraint trigger refuse after insert on {} initially deferred
     ("name", "table", "topic"),
     [
         ("django_shop", "shop_order", "outbox.event.django.default"),
-        ("fastapi_shop", "orders", "outbox.event.charges"),
+        pytest.param("fastapi_shop", "orders", "outbox.event.charges", marks=full_only),
     ],
     ids=["django", "fastapi"],
 )

@@ -15,13 +15,16 @@ from streambus_client import Topic
 from streambus_client.errors import DecodeError
 from tests.client.interrupting import interrupted
 from tests.client.stage import GroupHarness
+from tests.support.slices import full_only
 
 if TYPE_CHECKING:
     from streambus_client import Record
 
 
 @pytest.mark.parametrize("then", ["commit", "poll and commit", "end of the transaction"])
-@pytest.mark.parametrize("topic", ["t", Topic("t", value=str)], ids=["bytes", "typed"])
+@pytest.mark.parametrize(
+    "topic", ["t", pytest.param(Topic("t", value=str), marks=full_only)], ids=["bytes", "typed"]
+)
 def test_only_delivered_records_are_committed(then: str, topic: object) -> None:
     with GroupHarness(records=4000) as stage, stage.member() as consumer:
         consumer.subscribe(topic)

@@ -28,6 +28,7 @@ from streambus_client.errors import (
 )
 from streambus_protocol import ErrorCode
 from tests.client.group.service import KINDS, Service
+from tests.support.slices import full_only
 
 Old = make_dataclass("Invoice", [("cents", int)])
 New = make_dataclass("Invoice", [("cents", int), ("currency", str)])
@@ -98,7 +99,9 @@ def test_an_invalid_output_value_is_caused_by_its_record(shared_broker, new_topi
             assert cause_of(caught.value, None) is Cause.RECORD
 
 
-@pytest.mark.parametrize(("codec", "other"), [(Json, Avro), (Avro, Json)])
+@pytest.mark.parametrize(
+    ("codec", "other"), [(Json, Avro), pytest.param(Avro, Json, marks=full_only)]
+)
 def test_a_wrong_input_type_keeps_the_record(service, codec, other):
     service.send(Topic(service.source, value=codec(Old)), Old(5))
     for wrong in (codec(New), codec(Retyped), other(Old), NeedsLibrary()):

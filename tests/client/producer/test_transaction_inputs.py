@@ -12,6 +12,7 @@ from streambus_client.errors import InvalidArgumentError, TransactionStateError
 from tests.client.both import SHELLS, maybe_await, run_on
 from tests.client.group.test_groups import WAIT_S_MAX, fill, group_name
 from tests.client.producer.test_transactions import OurError, block, values
+from tests.support.slices import sliced
 from tests.support.waiting import wait_until
 
 
@@ -20,7 +21,7 @@ def committed(address, topic, group):
         return sum(consumer.committed().values())
 
 
-@pytest.mark.parametrize("shell", SHELLS)
+@pytest.mark.parametrize("shell", sliced(ci=SHELLS[:2], full=SHELLS))
 @pytest.mark.parametrize("named", [False, True])
 @pytest.mark.parametrize("after_error", ["continue", "poll", "restart", "retry"])
 def test_a_transaction_per_record_counts_each_once(shell, named, after_error, address, new_topic):
@@ -132,7 +133,7 @@ def test_a_plain_send_of_another_thread_does_not_warn(address, new_topic, caplog
     assert "not part of the transaction" not in caplog.text
 
 
-@pytest.mark.parametrize("shell", SHELLS)
+@pytest.mark.parametrize("shell", sliced(ci=SHELLS[:2], full=SHELLS))
 @pytest.mark.parametrize(
     ("finish", "offset"), [("never", 0), ("done", 2), ("commit", 3), ("later", 5), ("each", 5)]
 )

@@ -7,7 +7,7 @@ from typing import Annotated, Any, NamedTuple
 
 import msgpack
 import pytest
-from hypothesis import given
+from hypothesis import given, settings
 from hypothesis import strategies as st
 
 import streambus_protocol as protocol
@@ -18,6 +18,7 @@ from streambus_protocol._wire.diagnosis import find_fault
 from streambus_protocol._wire.shape import Int32, Since, message_shape, newest_version
 from streambus_protocol.errors import MalformedMessageError
 from tests.protocol.strategies import anything, messages
+from tests.support.slices import sliced
 
 MESSAGE_TYPES = sorted(
     {kind for api in APIS.values() for kind in (api.request, api.response)}
@@ -27,6 +28,7 @@ MESSAGE_TYPES = sorted(
 
 
 @pytest.mark.parametrize("message_type", MESSAGE_TYPES, ids=lambda kind: kind.__name__)
+@settings(max_examples=sliced(ci=8, full=settings().max_examples))
 @given(data=st.data())
 def test_message_round_trips(message_type: type[tuple[Any, ...]], data: st.DataObject) -> None:
     newest = newest_version(message_shape(message_type))
