@@ -109,7 +109,10 @@ class Tables:
         holes = self.deleted_by_table
         for table in self.level0:
             if table.lower <= key < table.upper:
-                found = self._get_unless_deleted(table, key) if holes else table.get(key)
+                if holes:
+                    found = self._get_unless_deleted(table, key)
+                else:  # most keys are in an older table
+                    found = table.get(key, filter_first=True)
                 if found is not MISSING:
                     return table, found  # type: ignore[return-value]  # MISSING is a singleton
         for uppers, tables in self.levels:
