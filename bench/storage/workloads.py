@@ -13,9 +13,10 @@ import math
 import tempfile
 import threading
 import time
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from itertools import pairwise
 from operator import itemgetter
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from bench.storage.contenders import ENGINES
@@ -61,6 +62,16 @@ class WrongResultError(Exception):
 def _expect(found: object, expected: object) -> None:
     if found != expected:
         raise WrongResultError(f"expected {expected!r:.60}, but read {found!r:.60}")
+
+
+def _read_files(directory: str) -> None:
+    """Bring a database's files back into the page cache, which some kernels empty when idle."""
+    buffer = bytearray(1 << 18)
+    for path in Path(directory).iterdir():
+        # An engine may delete a file meanwhile, and Windows refuses to read a locked one.
+        with suppress(FileNotFoundError, PermissionError), path.open("rb", buffering=0) as file:
+            while file.readinto(buffer):
+                pass
 
 
 def _durations(calls: list[Call], seconds: float = math.inf) -> list[float]:
@@ -237,19 +248,21 @@ def measure(name: str, plan: Plan) -> dict[str, float]:
     gc.set_threshold(young, middle, 1 << 30)  # a full collection would time our lists of calls
 
     @contextmanager
-    def empty_database() -> Iterator[tuple[Contender, _Run]]:
+    def empty_database() -> Iterator[tuple[Contender, _Run, Callable[[str, float], None]]]:
+        def note(what: str, figure: float) -> None:
+            """Keep a figure, and prepare for the next workload."""
+            figures[what] = figure
+            data.random.seed(what)  # a change to one workload leaves the others as they are
+            wait_until_idle()
+            _read_files(directory)
+
         with (
             tempfile.TemporaryDirectory(prefix="streambus-bench-") as directory,
             closing(ENGINES[name](directory)) as engine,
         ):
-            yield engine, _Run(engine, data, plan)
+            yield engine, _Run(engine, data, plan), note
 
-    def note(what: str, figure: float) -> None:
-        figures[what] = figure
-        data.random.seed(what)  # a change to one workload leaves the others as they are
-        wait_until_idle()
-
-    with empty_database() as (engine, run):
+    with empty_database() as (engine, run, note):
         note("load", run.load())
         note("YCSB A", run.popular(0.5))
         note("YCSB B", run.popular(0.05))
@@ -264,8 +277,8 @@ def measure(name: str, plan: Plan) -> dict[str, float]:
         note("reads beside a writer", run.uniform_beside_writer())
         note("full scan", run.full_scan())
         note(LONGEST, run.longest_update_ms())
-    with empty_database() as (_, run):
+    with empty_database() as (_, run, note):
         note("random puts", run.fill())
-    with empty_database() as (_, run):
+    with empty_database() as (_, run, note):
         note("queue", run.queue())
     return figures
