@@ -53,4 +53,4 @@ class Dataset:
 
     def uniform_keys(self, count: int) -> list[bytes]:
         """Draw keys of loaded records, each with the same probability."""
-        return [self.key(self.random.randrange(self.loaded)) for _ in range(count)]
+        return list(map(self.key, self.random.choices(range(self.loaded), k=count)))

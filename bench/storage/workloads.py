@@ -3,7 +3,8 @@
 The workloads run in order on one database, which is never compacted by hand. Each prepares its
 calls beforehand. Their number must not depend on the speed of the engine or the machine: a few
 writes more or less decide whether an LSM tree has just merged its tables, and a later scan pays for
-each table. So only the last workload on a database has a time limit.
+each table. So only the last workload on a database has a time limit, and the one whose writer is
+paced by the clock.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ import math
 import tempfile
 import threading
 import time
-from contextlib import closing, contextmanager, suppress
+from contextlib import closing, suppress
 from itertools import pairwise
 from operator import itemgetter
 from pathlib import Path
@@ -24,7 +25,7 @@ from bench.storage.dataset import KEY_BYTES, PREFIX_BYTES, Dataset
 from bench.storage.idle import wait_until_idle
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Callable
 
     from bench.storage.contenders import Contender
 
@@ -45,8 +46,8 @@ class Plan(NamedTuple):
         records: The number of records to load.
         value_bytes: The length of each value.
         operations: The calls of a workload; a workload of scans makes a tenth as many.
-        seconds: The time limit of the queue. Random puts get twice as long, and the updates during
-            flushes four times.
+        seconds: The time limit of the queue and of the reads beside a writer. Random puts get twice
+            as long, and the updates during flushes four times.
     """
 
     records: int
@@ -165,7 +166,8 @@ class _Run:
         keys = self._data.uniform_keys(self._plan.operations)
         return self._mean_us([(self._engine.get, (key,)) for key in keys])
 
-    def ten_entries(self, read: Callable[[bytes, int], object]) -> float:
+    def ten_entries(self, *, has_limit: bool) -> float:
+        read = self._engine.scan if has_limit else self._engine.take
         return self._mean_us([(read, (key, 10)) for key in self._data.uniform_keys(self._scans)])
 
     def prefixes(self) -> float:
@@ -189,7 +191,7 @@ class _Run:
         writer = threading.Thread(target=write)
         writer.start()
         try:
-            return self._mean_us(reads)
+            return self._mean_us(reads, self._plan.seconds)
         finally:
             ended.set()
             writer.join()
@@ -236,6 +238,28 @@ class _Run:
         return self._mean_us([(turn, pair) for pair in ends], self._plan.seconds)
 
 
+_WORKLOADS_BY_DATABASE: list[dict[str, Callable[[_Run], float]]] = [
+    {
+        "load": _Run.load,
+        "YCSB A": lambda run: run.popular(0.5),
+        "YCSB B": lambda run: run.popular(0.05),
+        "YCSB C": lambda run: run.popular(0),
+        "YCSB F": lambda run: run.popular(0.5, modifies=True),
+        "YCSB D": _Run.latest,
+        "YCSB E": _Run.ranges,
+        "random reads": _Run.uniform,
+        "scan with a limit": lambda run: run.ten_entries(has_limit=True),
+        "scan left early": lambda run: run.ten_entries(has_limit=False),
+        "prefix": _Run.prefixes,
+        "reads beside a writer": _Run.uniform_beside_writer,
+        "full scan": _Run.full_scan,
+        LONGEST: _Run.longest_update_ms,
+    },
+    {"random puts": _Run.fill},
+    {"queue": _Run.queue},
+]
+
+
 def measure(name: str, plan: Plan) -> dict[str, float]:
     """Run every workload on one engine, and return the figures. Call it in a process of its own.
 
@@ -247,38 +271,15 @@ def measure(name: str, plan: Plan) -> dict[str, float]:
     young, middle, _ = gc.get_threshold()
     gc.set_threshold(young, middle, 1 << 30)  # a full collection would time our lists of calls
 
-    @contextmanager
-    def empty_database() -> Iterator[tuple[Contender, _Run, Callable[[str, float], None]]]:
-        def note(what: str, figure: float) -> None:
-            """Keep a figure, and prepare for the next workload."""
-            figures[what] = figure
-            data.random.seed(what)  # a change to one workload leaves the others as they are
-            wait_until_idle()
-            _read_files(directory)
-
+    for workloads in _WORKLOADS_BY_DATABASE:
         with (
             tempfile.TemporaryDirectory(prefix="streambus-bench-") as directory,
             closing(ENGINES[name](directory)) as engine,
         ):
-            yield engine, _Run(engine, data, plan), note
-
-    with empty_database() as (engine, run, note):
-        note("load", run.load())
-        note("YCSB A", run.popular(0.5))
-        note("YCSB B", run.popular(0.05))
-        note("YCSB C", run.popular(0))
-        note("YCSB F", run.popular(0.5, modifies=True))
-        note("YCSB D", run.latest())
-        note("YCSB E", run.ranges())
-        note("random reads", run.uniform())
-        note("scan with a limit", run.ten_entries(engine.scan))
-        note("scan left early", run.ten_entries(engine.take))
-        note("prefix", run.prefixes())
-        note("reads beside a writer", run.uniform_beside_writer())
-        note("full scan", run.full_scan())
-        note(LONGEST, run.longest_update_ms())
-    with empty_database() as (_, run, note):
-        note("random puts", run.fill())
-    with empty_database() as (_, run, note):
-        note("queue", run.queue())
+            run = _Run(engine, data, plan)
+            for what, workload in workloads.items():
+                data.random.seed(f"{SEED} {what}")  # a change to one leaves the others as they are
+                wait_until_idle()
+                _read_files(directory)
+                figures[what] = workload(run)
     return figures
