@@ -11,12 +11,14 @@ if TYPE_CHECKING:
 
 LATER = {
     "cryptography",
+    "decimal",
     "httptools",
     "opentelemetry",
     "pathlib",
     "prometheus_client",
     "rich",
     "starlette",
+    "statistics",
     "streambus_broker.http.app",
     "streambus_broker.kafka.connection",
     "streambus_broker.remote",

@@ -11,6 +11,8 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
+import streambus_protocol._tuples
+import streambus_storage._tuples
 from streambus_protocol import NamedTuple
 
 if TYPE_CHECKING:
@@ -97,3 +99,8 @@ def test_a_field_without_a_default_may_not_follow_one_with_a_default() -> None:
         class Wrong(NamedTuple):
             x: int = 1
             y: int  # type: ignore[misc]  # the mistake under test
+
+
+def test_the_storage_engine_has_the_same_file() -> None:
+    copy_of_storage = inspect.getsource(streambus_storage._tuples)
+    assert copy_of_storage == inspect.getsource(streambus_protocol._tuples)

@@ -255,7 +255,8 @@ def test_closed_output_pipe_exits_quietly(
 def test_help_imports_neither_typer_nor_commands() -> None:
     program = (
         "import sys; from streambus_client._cli import run; run(['--help']); "
-        "heavy = {'typer', 'rich', 'anyio', 'streambus_broker', 'streambus_client.errors'};"
+        "heavy = {'typer', 'rich', 'anyio', 'streambus_broker', 'streambus_client.errors',"
+        "'importlib.metadata'};"
         "print(sorted(heavy & set(sys.modules)), file=sys.stderr)"
     )
     done = subprocess.run(

@@ -72,6 +72,17 @@ if TYPE_CHECKING:
     from streambus_client._codecs.json import Json
     from streambus_client._codecs.topic import Nullable, Topic
     from streambus_client._consumer.partition_health import PartitionHealth
+    from streambus_client._descriptions import (
+        BrokerHealth,
+        BrokerInfo,
+        ClientLoad,
+        ClusterInfo,
+        ComponentStatus,
+        PartitionInfo,
+        PartitionOffsets,
+        TopicDescription,
+        TopicListing,
+    )
     from streambus_client._frames.api import TopicRows, read_topic, write_topic
     from streambus_client._frames.payloads import DecodedPayload, decode_payloads
     from streambus_client._group.letter_format import (
@@ -90,22 +101,13 @@ if TYPE_CHECKING:
     from streambus_client._security import Security
     from streambus_client._types import (
         BrokerCircuit,
-        BrokerHealth,
-        BrokerInfo,
         ClientHealth,
-        ClientLoad,
-        ClusterInfo,
-        ComponentStatus,
         Headers,
-        PartitionInfo,
-        PartitionOffsets,
         Record,
         RecordColumns,
         RecordMetadata,
         RecordRange,
         Timestamp,
-        TopicDescription,
-        TopicListing,
         TopicPartition,
     )
     from streambus_client._waits import Waiting
@@ -262,8 +264,8 @@ _HOMES = {
     "BrokerCircuit": "streambus_client._types",
     "BackupStatus": "streambus_client._admin.backup",
     "TieringStatus": "streambus_client._admin.tiering",
-    "BrokerHealth": "streambus_client._types",
-    "BrokerInfo": "streambus_client._types",
+    "BrokerHealth": "streambus_client._descriptions",
+    "BrokerInfo": "streambus_client._descriptions",
     "ClientError": "streambus_client.errors",
     "ClientHealth": "streambus_client._types",
     "ClusterDescription": "streambus_client._admin.cluster",
@@ -271,7 +273,7 @@ _HOMES = {
     "ClusterHealth": "streambus_client._health.report",
     "HealthProblem": "streambus_client._health.report",
     "assess_cluster": "streambus_client._health.assessment",
-    "ClusterInfo": "streambus_client._types",
+    "ClusterInfo": "streambus_client._descriptions",
     "ClusterMember": "streambus_client._admin.cluster",
     "ClusterSetting": "streambus_client._admin.reassignments",
     "AuditCheck": "streambus_client._admin.audit",
@@ -281,8 +283,8 @@ _HOMES = {
     "ReplicaCopy": "streambus_client._admin.reassignments",
     "ReplicaDifference": "streambus_client._admin.replica_check",
     "ReplicaMove": "streambus_client._admin.reassignments",
-    "ClientLoad": "streambus_client._types",
-    "ComponentStatus": "streambus_client._types",
+    "ClientLoad": "streambus_client._descriptions",
+    "ComponentStatus": "streambus_client._descriptions",
     "Consumer": "streambus_client._blocking._consumer",
     "Election": "streambus_client._admin.cluster",
     "Headers": "streambus_client._types",
@@ -297,8 +299,8 @@ _HOMES = {
     "AsyncLookup": "streambus_client._aio._lookup",
     "ImportPosition": "streambus_client._admin.imports",
     "PartitionHealth": "streambus_client._consumer.partition_health",
-    "PartitionInfo": "streambus_client._types",
-    "PartitionOffsets": "streambus_client._types",
+    "PartitionInfo": "streambus_client._descriptions",
+    "PartitionOffsets": "streambus_client._descriptions",
     "PartitionTrouble": "streambus_client._admin.cluster",
     "Producer": "streambus_client._blocking._producer",
     "Security": "streambus_client._security",
@@ -310,8 +312,8 @@ _HOMES = {
     "SendFuture": "streambus_client._blocking._futures",
     "SendManyFuture": "streambus_client._blocking._futures",
     "Timestamp": "streambus_client._types",
-    "TopicDescription": "streambus_client._types",
-    "TopicListing": "streambus_client._types",
+    "TopicDescription": "streambus_client._descriptions",
+    "TopicListing": "streambus_client._descriptions",
     "TopicPartition": "streambus_client._types",
     "Waiting": "streambus_client._waits",
     "parse_time": "streambus_client._cli._positions",

@@ -5,9 +5,10 @@ from __future__ import annotations
 import re
 import string
 from collections.abc import Iterable, Mapping
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 
 from streambus_client.errors import InvalidArgumentError
+from streambus_protocol import NamedTuple
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

@@ -5,7 +5,6 @@ from __future__ import annotations
 import base64
 import logging
 import os
-import secrets
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -233,7 +232,7 @@ class Security:
                 "the broker's certificate has a signature that channel binding cannot use, such as"
                 " Ed25519; use ECDSA or RSA"
             )
-        mechanism, nonce = SCRAM_SHA_256 + PLUS, secrets.token_hex(_NONCE_BYTES)
+        mechanism, nonce = SCRAM_SHA_256 + PLUS, os.urandom(_NONCE_BYTES).hex()
         client = ScramClient(mechanism, self.user, _resolve_secret(self.password), nonce, end_point)
         response = yield AuthenticateRequest(mechanism, client.first())
         response = yield AuthenticateRequest(mechanism, client.final(response.data))

@@ -11,7 +11,6 @@ of each broker, and `AuditReader` verifies that the chain reaches that hash.
 from __future__ import annotations
 
 import json
-from hashlib import sha256
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
@@ -27,6 +26,12 @@ _HASH_PREFIX = b',"hash":"'
 _HASH_FIELD_BYTES = len(_HASH_PREFIX) + 64 + len(b'"}')
 
 
+def _chain_hash(before: str, body: bytes) -> str:
+    from hashlib import sha256  # loads OpenSSL, which a client without TLS does not need
+
+    return sha256(before.encode() + body).hexdigest()
+
+
 def seal_entry(entry: Mapping[str, Any], before: str) -> tuple[bytes, str]:
     """Encode an entry; return its newline-terminated line and its hash.
 
@@ -35,7 +40,7 @@ def seal_entry(entry: Mapping[str, Any], before: str) -> tuple[bytes, str]:
         before: The hash of the previous entry.
     """
     body = json.dumps(entry, separators=(",", ":"), default=repr).encode()[:-1]
-    digest = sha256(before.encode() + body).hexdigest()
+    digest = _chain_hash(before, body)
     return b'%b%b%b"}\n' % (body, _HASH_PREFIX, digest.encode()), digest
 
 
@@ -83,7 +88,7 @@ class AuditReader:
         previous_hash = self.seal or str(entry.get("follows", ""))
         self._check_sequence(number)
         in_order = number == self.number + 1 or not self.seal
-        if in_order and sha256(previous_hash.encode() + body).hexdigest() != found:
+        if in_order and _chain_hash(previous_hash, body) != found:
             self.problems.append(f"entry {number} was changed, or the entry before it was")
         if not self._first:
             self._first = number

@@ -4,6 +4,9 @@ The standard class compiles each subclass's constructor and field annotations, w
 a broker's start-up time. This replacement compiles one constructor for each number of fields, and
 renames its parameters. Type checkers see the standard class, and a test checks that both behave
 alike.
+
+The protocol and the storage engine may not import each other, so each has this file. A test keeps
+the two copies equal.
 """
 
 from __future__ import annotations

@@ -13,10 +13,11 @@ in their WAL segment. Rules:
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 
 from streambus_storage._env.os_errors import translate
 from streambus_storage._env.owned_file import OwnedFile
+from streambus_storage._tuples import NamedTuple
 from streambus_storage.errors import CorruptionError, StorageIOError
 
 if TYPE_CHECKING:

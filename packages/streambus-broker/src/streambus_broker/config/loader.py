@@ -7,7 +7,7 @@ remedy.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 
 from streambus_broker._compat import RENAMED_SETTINGS
 from streambus_broker.config.addresses import is_wildcard_address, join_address, split_address
@@ -21,6 +21,7 @@ from streambus_client.inputs.environment import (
     read_environment,
 )
 from streambus_client.inputs.paths import expand_path, resolve_existing
+from streambus_protocol import NamedTuple
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

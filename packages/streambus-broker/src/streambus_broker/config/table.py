@@ -13,13 +13,14 @@ from __future__ import annotations
 
 import dataclasses
 from functools import cache
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any
 
 from streambus_broker.config.listeners import LIST_SETTINGS, flatten
 from streambus_broker.config.processes import as_text
 from streambus_broker.errors import ConfigError, SettingError
 from streambus_client.errors import InputError
 from streambus_client.inputs.quantities import parse_duration_ms, parse_integer, parse_size
+from streambus_protocol import NamedTuple
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping

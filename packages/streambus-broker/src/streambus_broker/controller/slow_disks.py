@@ -8,8 +8,9 @@ from __future__ import annotations
 
 import math
 from dataclasses import dataclass
-from statistics import median_high
 from typing import TYPE_CHECKING
+
+from streambus_broker.median import median_high
 
 if TYPE_CHECKING:
     from collections.abc import Collection

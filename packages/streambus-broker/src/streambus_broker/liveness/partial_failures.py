@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections import defaultdict
 from contextlib import suppress
-from statistics import median_high
 from typing import TYPE_CHECKING
 
 from streambus_broker.config.features import Feature
@@ -17,6 +16,7 @@ from streambus_broker.controller.connectivity import Route, better_controller, h
 from streambus_broker.controller.slow_disks import CHECK_INTERVAL_S, DiskHistory, is_outlier
 from streambus_broker.errors import RefusedError, UncertainError
 from streambus_broker.log.keys import PROBE_KEY
+from streambus_broker.median import median_high
 from streambus_raft.errors import RaftError
 from streambus_storage import StorageError
 

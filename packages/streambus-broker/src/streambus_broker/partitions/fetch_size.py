@@ -16,7 +16,8 @@ from __future__ import annotations
 
 import math
 from collections import deque
-from statistics import median_high
+
+from streambus_broker.median import median_high
 
 _BYTES_MIN = 512 * 1024
 _BYTES_MAX = 8 * 1024 * 1024

@@ -8,11 +8,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from streambus_client._admin.groups import fetch_description
 from streambus_client._admin.queue_definition import DEFAULTS
 from streambus_client._admin.reassignments import alter_group_settings
 from streambus_client._admin.settings import format_config_changes
 from streambus_client._arguments import validate_str
+from streambus_client._group.description import fetch_description
 from streambus_client._network.operations import partition_count
 from streambus_client.errors import (
     ClientError,

@@ -15,6 +15,7 @@ from streambus_client._arguments import (
     validate_str,
 )
 from streambus_client._consumer.offsets import list_offsets
+from streambus_client._group.description import fetch_description
 from streambus_client._group.requests import request_coordinator
 from streambus_client._network.operations import (
     Operation,
@@ -27,7 +28,6 @@ from streambus_client._network.operations import (
 from streambus_client._types import TopicPartition
 from streambus_client.errors import (
     ClientError,
-    GroupNotFoundError,
     InvalidArgumentError,
     OffsetOutOfRangeError,
     error_for,
@@ -307,21 +307,6 @@ def _partition_info(
     )
 
 
-def committed_offsets(
-    session: Session, name: str, deadline: float
-) -> Operation[dict[TopicPartition, int]]:
-    """The committed offsets of a group; empty if it has none, or does not exist yet."""
-    try:
-        group = yield from fetch_description(session, name, deadline)
-    except GroupNotFoundError:
-        return {}
-    return {
-        TopicPartition(each.topic, each.partition): each.offset
-        for each in group.partitions
-        if each.offset >= 0
-    }
-
-
 def reset_offsets(
     session: Session,
     name: str,
@@ -374,18 +359,6 @@ def delete_group(session: Session, name: str, deadline: float, *, dry_run: bool)
     name, dry_run = validate_str("name", name), validate_bool("validate_only", dry_run)
     request = AlterGroupRequest(name, (), delete=True, validate_only=dry_run)
     yield from request_coordinator(session, name, request, deadline)
-
-
-def fetch_description(session: Session, name: str, deadline: float) -> Operation[GroupDescription]:
-    """Request a group's members and offsets from its coordinator."""
-    name = validate_str("name", name)
-    request = DescribeGroupsRequest((name,), details=True)
-    response = yield from request_coordinator(session, name, request, deadline)
-    (group,) = response.groups
-    if group.error:
-        raise error_for(group.error, f"group {name!r}", group.detail or "")
-    described: GroupDescription = group
-    return described
 
 
 def _state(group: GroupDescription) -> str:

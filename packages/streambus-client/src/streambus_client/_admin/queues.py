@@ -5,9 +5,10 @@ from __future__ import annotations
 from dataclasses import dataclass, fields
 from typing import TYPE_CHECKING
 
-from streambus_client._admin.groups import fetch_description, members_of
+from streambus_client._admin.groups import members_of
 from streambus_client._admin.queue_leaders import fetch_statuses, partitions_of, request_leaders
 from streambus_client._arguments import validate_bool
+from streambus_client._group.description import fetch_description
 from streambus_client.errors import error_for
 from streambus_protocol import SHARE_KIND, ErrorCode, RedriveQueueRequest
 

@@ -9,6 +9,16 @@ from streambus_client._addresses import Address
 from streambus_client._arguments import INT_32_MAX, check_topic, validate_bool, validate_int
 from streambus_client._consumer.core import time_query
 from streambus_client._consumer.offsets import list_offsets
+from streambus_client._descriptions import (
+    BrokerHealth,
+    BrokerInfo,
+    ClusterInfo,
+    ComponentStatus,
+    PartitionInfo,
+    PartitionOffsets,
+    TopicDescription,
+    TopicListing,
+)
 from streambus_client._network.controller import request_controller
 from streambus_client._network.metadata import NO_NODE
 from streambus_client._network.operations import (
@@ -18,18 +28,7 @@ from streambus_client._network.operations import (
     request_any,
     request_one,
 )
-from streambus_client._types import (
-    BrokerHealth,
-    BrokerInfo,
-    ClusterInfo,
-    ComponentStatus,
-    PartitionInfo,
-    PartitionOffsets,
-    Timestamp,
-    TopicDescription,
-    TopicListing,
-    TopicPartition,
-)
+from streambus_client._types import Timestamp, TopicPartition
 from streambus_client.errors import (
     ClientError,
     NotAllowedError,

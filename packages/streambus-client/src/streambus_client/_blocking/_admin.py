@@ -110,20 +110,18 @@ if TYPE_CHECKING:
     from streambus_client._admin.tiering import TieringStatus
     from streambus_client._admin.transactions import TransactionInfo
     from streambus_client._admin.users import User
+    from streambus_client._descriptions import (
+        BrokerHealth,
+        ClusterInfo,
+        PartitionOffsets,
+        TopicDescription,
+        TopicListing,
+    )
     from streambus_client._group.retries import Retry
     from streambus_client._health.report import ClusterHealth
     from streambus_client._replay.result import ReplayResult
     from streambus_client._security import Security
-    from streambus_client._types import (
-        BrokerHealth,
-        ClusterInfo,
-        PartitionOffsets,
-        Timestamp,
-        TopicDescription,
-        TopicLike,
-        TopicListing,
-        TopicPartition,
-    )
+    from streambus_client._types import Timestamp, TopicLike, TopicPartition
     from streambus_protocol import AclBinding, ClientQuota
 
 

@@ -14,7 +14,6 @@ from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
-from streambus_client._admin.groups import committed_offsets
 from streambus_client._arguments import check_result
 from streambus_client._blocking._consumer_io import FetchingClient
 from streambus_client._blocking._heartbeats import Heartbeats
@@ -32,6 +31,7 @@ from streambus_client._consumer.bounded_read import BoundedRead, Until
 from streambus_client._consumer.core import validate_topics
 from streambus_client._forks import owns_state, reset_if_forked
 from streambus_client._group.dead_letter_topic import check_dead_letter_topic
+from streambus_client._group.description import committed_offsets
 from streambus_client._group.failure_log import log_failed_run
 from streambus_client._group.health import member_health, standalone_health
 from streambus_client._group.workers import Workers, already_running_error, check_start

@@ -3,6 +3,7 @@
 import contextlib
 import os
 import sys
+from importlib.machinery import PathFinder
 
 GROUP = "streambus.commands"
 BROKERS_VARIABLE = "STREAMBUS_BROKERS"
@@ -94,7 +95,13 @@ SECTIONS = {
 
 
 def find_plugin_commands() -> dict[str, str]:
-    """The subcommands that other distributions add: name to ``module:object``."""
+    """The subcommands that other distributions add: name to ``module:object``.
+
+    Importing `importlib.metadata` takes longer than all the rest of ``streambus --help``. So it
+    is used only if a distribution may be somewhere other than in a folder of ``sys.path``.
+    """
+    if _has_only_folders():
+        return _read_installed_commands("")
     from importlib.metadata import entry_points
 
     return {entry.name: entry.value for entry in entry_points(group=GROUP)}
@@ -105,25 +112,50 @@ def find_plugin_command(name: str) -> str | None:
     return _read_streambus_commands().get(name) or find_plugin_commands().get(name)
 
 
-def _read_streambus_commands() -> dict[str, str]:
-    """Read the entry points of StreamBus's own distributions, if they were installed from wheels.
+def _has_only_folders() -> bool:
+    """Whether no archive, egg or custom finder can provide a distribution."""
+    finders = [each for each in sys.meta_path if hasattr(each, "find_distributions")]
+    has_archive = any(os.path.isfile(each) or str(each).endswith(".egg") for each in sys.path)
+    return finders == [PathFinder] and not has_archive
 
-    `importlib.metadata` covers every other case, but takes a tenth of a broker's start.
+
+def _read_streambus_commands() -> dict[str, str]:
+    """Read the entry points of StreamBus's own distributions, which is quicker than reading all."""
+    return _read_installed_commands(("streambus_", "streambus-"))
+
+
+def _read_installed_commands(prefixes: str | tuple[str, ...]) -> dict[str, str]:
+    """Read the entry points of the distributions whose metadata folders have one of the prefixes.
+
+    A distribution hides those of the same name that come later in ``sys.path``.
     """
     found: dict[str, str] = {}
+    seen: set[str] = set()
     for folder in sys.path:
         with contextlib.suppress(OSError):
             for name in os.listdir(folder or "."):
-                if name.startswith(("streambus_", "streambus-")) and name.endswith(".dist-info"):
-                    found = _read_commands(os.path.join(folder, name, "entry_points.txt")) | found
+                stem, _, suffix = name.lower().rpartition(".")
+                if suffix not in ("dist-info", "egg-info") or not stem.startswith(prefixes):
+                    continue
+                distribution = stem.partition("-")[0].replace(".", "_")
+                if distribution not in seen:
+                    seen.add(distribution)
+                    found |= _read_commands(os.path.join(folder, name, "entry_points.txt"))
     return found
 
 
 def _read_commands(path: str) -> dict[str, str]:
     try:
         with open(path, encoding="utf-8") as file:
-            section = file.read().partition(f"[{GROUP}]\n")[2].partition("\n[")[0]
+            text = file.read()
     except (OSError, UnicodeError):
         return {}
-    entries = (line.partition("=") for line in section.splitlines())
-    return {name.strip(): target.strip() for name, _, target in entries if target}
+    found: dict[str, str] = {}
+    section = ""
+    for line in map(str.strip, text.splitlines() if GROUP in text else ()):
+        if line.startswith("["):
+            section = line.strip("[]")
+        elif section == GROUP and "=" in line and not line.startswith("#"):
+            name, _, target = line.partition("=")
+            found[name.strip()] = target.strip()
+    return found

@@ -19,9 +19,9 @@ Rules:
 from __future__ import annotations
 
 import math
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 
-from streambus_protocol import LATEST, ListOffsetsRequest, OffsetQuery
+from streambus_protocol import LATEST, ListOffsetsRequest, NamedTuple, OffsetQuery
 
 if TYPE_CHECKING:
     from streambus_client._consumer.partition_reader import PartitionReader

@@ -9,13 +9,13 @@ from __future__ import annotations
 import copy
 from bisect import bisect_left
 from operator import length_hint
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 
 from streambus_client._consumer.open_batch import OpenBatch, make_records
 from streambus_client._consumer.partition_reader import Worklists
 from streambus_client._types import Record, TopicPartition
 from streambus_client.errors import ClientError, ProtocolViolationError
-from streambus_protocol import decode_columns, decode_rows
+from streambus_protocol import NamedTuple, decode_columns, decode_rows
 from streambus_protocol.errors import BatchError
 
 if TYPE_CHECKING:

@@ -5,10 +5,11 @@ from __future__ import annotations
 import heapq
 import math
 from enum import Enum, auto
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 
 from streambus_client._consumer.progress import UNKNOWN, Committable, Progress
 from streambus_client._group.hazards import Hazard, Hazards
+from streambus_protocol import NamedTuple
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence

@@ -23,12 +23,13 @@ from collections import deque
 from dataclasses import dataclass
 from enum import Enum
 from fnmatch import fnmatchcase
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any
 
 from streambus_client._group.causes import OUTAGE_WAIT_S, Cause, cause_of
 from streambus_client._group.health import describe_error
 from streambus_client._group.retries import postponement_s, retry_delay_s
 from streambus_client.errors import InvalidArgumentError
+from streambus_protocol import NamedTuple
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Hashable, Iterable

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from streambus_client._addresses import Address
 from streambus_client._admin.cluster import PartitionTrouble
+from streambus_client._descriptions import BrokerHealth, ClientLoad, ComponentStatus
 from streambus_client._health.codes import (
     KINDS,
     LOSE_BROKER,
@@ -29,7 +30,7 @@ from streambus_client._health.codes import (
 )
 from streambus_client._health.domains import DomainCheck
 from streambus_client._health.report import ClusterHealth
-from streambus_client._types import BrokerHealth, ClientLoad, ComponentStatus, TopicPartition
+from streambus_client._types import TopicPartition
 from streambus_protocol import (
     COORDINATION_TOPIC,
     BrokerCondition,

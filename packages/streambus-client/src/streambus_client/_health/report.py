@@ -9,7 +9,8 @@ if TYPE_CHECKING:
     from collections.abc import Collection, Mapping, Sequence
 
     from streambus_client._admin.cluster import PartitionTrouble
-    from streambus_client._types import BrokerHealth, TopicPartition
+    from streambus_client._descriptions import BrokerHealth
+    from streambus_client._types import TopicPartition
     from streambus_protocol import (
         BrokerStatusResponse,
         ClusterLayout,

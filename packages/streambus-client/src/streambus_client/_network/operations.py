@@ -11,7 +11,7 @@ import contextlib
 import math
 from collections.abc import Callable, Generator, Iterable, Mapping
 from functools import partial
-from typing import TYPE_CHECKING, Any, NamedTuple, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
 
 from streambus_client._arguments import check_topic
 from streambus_client._backoff import Backoff
@@ -38,6 +38,7 @@ from streambus_protocol import (
     ErrorCode,
     MetadataRequest,
     MetadataResponse,
+    NamedTuple,
     SilenceTimer,
     Transfer,
 )

@@ -17,11 +17,11 @@ Rules:
 from __future__ import annotations
 
 import math
-from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from streambus_client._arguments import HEADER_ITEM_BYTES, RECORD_OVERHEAD_BYTES
 from streambus_client._producer.outcome import Submitted
-from streambus_protocol import HEADERS_MAX
+from streambus_protocol import HEADERS_MAX, NamedTuple
 
 if TYPE_CHECKING:
     from collections.abc import Callable

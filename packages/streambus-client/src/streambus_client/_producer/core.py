@@ -8,7 +8,7 @@ from __future__ import annotations
 import math
 from collections import defaultdict
 from functools import partial
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any
 from weakref import WeakSet
 
 from streambus_client._arguments import (
@@ -58,6 +58,7 @@ from streambus_protocol import (
     NO_PRODUCER,
     ErrorCode,
     InitProducerIdRequest,
+    NamedTuple,
     ProducePartition,
     ProduceRequest,
 )

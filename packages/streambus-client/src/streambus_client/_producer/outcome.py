@@ -5,10 +5,11 @@ from __future__ import annotations
 from bisect import bisect_right
 from contextvars import ContextVar
 from itertools import accumulate
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any
 
 from streambus_client._types import RecordMetadata, RecordRange
 from streambus_client.errors import ClientError
+from streambus_protocol import NamedTuple
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Sequence

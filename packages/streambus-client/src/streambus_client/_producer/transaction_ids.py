@@ -7,7 +7,7 @@ separate producer id for each member, and one for transactions without a member.
 from __future__ import annotations
 
 import math
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 
 from streambus_client._network.operations import request_leader
 from streambus_client._producer.core import new_sequencer
@@ -17,6 +17,7 @@ from streambus_protocol import (
     COORDINATION_TOPIC,
     TRANSACTIONS_PER_PRODUCER,
     BindProducerRequest,
+    NamedTuple,
     coordination_partition,
     transaction_id,
 )

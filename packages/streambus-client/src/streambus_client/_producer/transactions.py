@@ -19,7 +19,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 from dataclasses import replace
-from typing import TYPE_CHECKING, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Protocol
 
 from streambus_client._network.operations import (
     NO_RESPONSE,
@@ -52,6 +52,7 @@ from streambus_protocol import (
     BatchFlags,
     EndTransactionRequest,
     ErrorCode,
+    NamedTuple,
     TransactionPartition,
     coordination_partition,
 )

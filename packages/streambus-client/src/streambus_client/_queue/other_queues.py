@@ -5,7 +5,8 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from streambus_client._admin.groups import fetch_description, list_groups
+from streambus_client._admin.groups import list_groups
+from streambus_client._group.description import fetch_description
 from streambus_client.errors import ClientError, GroupNotFoundError, error_for
 from streambus_protocol import FAILOVER_S, SHARE_KIND, ErrorCode
 

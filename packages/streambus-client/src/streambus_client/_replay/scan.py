@@ -16,7 +16,6 @@ from collections import Counter
 from contextlib import suppress
 from typing import TYPE_CHECKING, NamedTuple
 
-from streambus_client._admin.groups import fetch_description
 from streambus_client._admin.imports import read_slice
 from streambus_client._arguments import (
     INT_32_MAX,
@@ -28,6 +27,7 @@ from streambus_client._arguments import (
 )
 from streambus_client._consumer.offsets import list_offsets
 from streambus_client._consumer.progress import Progress
+from streambus_client._group.description import fetch_description
 from streambus_client._group.letter_format import Content, parse_letter, replay_forms, value_digest
 from streambus_client._network.operations import Pause, partition_count, refresh_metadata
 from streambus_client._replay.result import ReplayResult, side_effects

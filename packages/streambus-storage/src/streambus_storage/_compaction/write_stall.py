@@ -13,11 +13,12 @@ from __future__ import annotations
 
 import math
 from enum import IntEnum
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 
 from streambus_storage._compaction.picker import max_overlap
 from streambus_storage._options import TIERED
 from streambus_storage._tiered.picker import backlog
+from streambus_storage._tuples import NamedTuple
 
 if TYPE_CHECKING:
     from streambus_storage._manifest.version import Version

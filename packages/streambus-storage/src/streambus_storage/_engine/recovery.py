@@ -18,7 +18,7 @@ from __future__ import annotations
 
 import contextlib
 import os
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 
 from streambus_storage._engine.reserve import DiskReserve, reserve_bytes_of
 from streambus_storage._engine.store import Store
@@ -36,6 +36,7 @@ from streambus_storage._env.locking import lock_directory
 from streambus_storage._env.os_errors import translate
 from streambus_storage._manifest.format import ManifestState, Segment
 from streambus_storage._manifest.manifest import Manifest, load_manifest, read_file
+from streambus_storage._tuples import NamedTuple
 from streambus_storage._value_log import MISSING_SEGMENT
 from streambus_storage._wal.format import WAL_HEADER_BYTES, WalRecord, decode_record, wal_seed
 from streambus_storage._wal.log_files import LogFiles

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import os
 import re
-from typing import NamedTuple
+
+from streambus_storage._tuples import NamedTuple
 
 LOCK = "LOCK"
 CURRENT = "CURRENT"

@@ -17,9 +17,10 @@ import mmap
 from array import array
 from bisect import bisect_left, bisect_right
 from operator import le
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 
 from streambus_storage._keys import END_OF_KEYS
+from streambus_storage._tuples import NamedTuple
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Iterator

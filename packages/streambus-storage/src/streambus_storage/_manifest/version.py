@@ -17,7 +17,7 @@ from __future__ import annotations
 import itertools
 from bisect import bisect_left, bisect_right
 from dataclasses import dataclass, field, replace
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 
 from streambus_storage._manifest.sublevels import SortedExtents, Sublevels
 from streambus_storage._manifest.table_meta import TableMeta
@@ -28,6 +28,7 @@ from streambus_storage._memtable.range_tombstones import (
     subtract_ranges,
 )
 from streambus_storage._options import LEVELS
+from streambus_storage._tuples import NamedTuple
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping

@@ -26,10 +26,11 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right
 from itertools import pairwise
 from operator import itemgetter
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any
 
 from streambus_storage._memtable.key_order import RUN_KEYS, SLICE_KEYS_MAX, KeyOrder
 from streambus_storage._memtable.range_tombstones import RangeTombstones
+from streambus_storage._tuples import NamedTuple
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence

@@ -9,12 +9,13 @@ from __future__ import annotations
 
 from copy import copy
 from itertools import chain
-from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from streambus_storage._keys import successor
 from streambus_storage._merge import PlainSlice, Slice
 from streambus_storage._read.live_entries import Scannable, live_entries
 from streambus_storage._sstable.reader import LazyValue
+from streambus_storage._tuples import NamedTuple
 from streambus_storage.errors import ClosedError, StorageError
 
 if TYPE_CHECKING:

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from typing import NamedTuple
+
+from streambus_storage._tuples import NamedTuple
 
 CHUNK_KEYS = 256
 """A chunk is split when it has twice this many keys."""

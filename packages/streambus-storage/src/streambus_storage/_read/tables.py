@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from functools import partial
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 
 from streambus_storage._memtable.range_tombstones import Range, contains_key, subtract_ranges, union
 from streambus_storage._merge import Slice, Source
@@ -12,6 +12,7 @@ from streambus_storage._options import LEVELS
 from streambus_storage._read.read_budget import ReadBudget
 from streambus_storage._read.table_cache import TableCache, TableMap
 from streambus_storage._sstable.data_block import MISSING, Missing
+from streambus_storage._tuples import NamedTuple
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -8,10 +8,10 @@ one row per data block; the lengths include the trailers.
 from __future__ import annotations
 
 import struct
-from typing import NamedTuple
 
 from xxhash import xxh3_64_intdigest
 
+from streambus_storage._tuples import NamedTuple
 from streambus_storage.errors import CorruptionError, FormatVersionError
 
 TABLE_MAGIC = b"SBUSSST\n"

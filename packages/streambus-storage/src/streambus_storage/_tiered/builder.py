@@ -19,7 +19,7 @@ from bisect import bisect_left
 from collections import Counter
 from dataclasses import replace
 from itertools import accumulate
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any
 
 from streambus_storage._env.filesystem import RealFileSystem
 from streambus_storage._env.writeback import WritebackFileSystem
@@ -30,6 +30,7 @@ from streambus_storage._memtable.memtable import values_of
 from streambus_storage._sstable.builder import CHUNK_KEYS, entries_size, partitions
 from streambus_storage._sstable.writer import WRITE_BYTES, EntryChunk, TableWriter
 from streambus_storage._tiered.lifetimes import COMPACTED_TABLE_RATIO, Lifetime, Lifetimes
+from streambus_storage._tuples import NamedTuple
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping

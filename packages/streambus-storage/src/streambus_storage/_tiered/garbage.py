@@ -16,13 +16,14 @@ from __future__ import annotations
 
 import math
 from collections import Counter
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 
 from streambus_storage._keys import prefix_stop
 from streambus_storage._manifest.version import is_covered
 from streambus_storage._memtable.range_tombstones import RangeTombstones, covers, flatten
 from streambus_storage._tiered.inputs import partition_sizes
 from streambus_storage._tiered.lifetimes import COMPACTED_TABLE_RATIO
+from streambus_storage._tuples import NamedTuple
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator

@@ -18,10 +18,11 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from itertools import accumulate, pairwise
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 
 from streambus_storage._tiered.garbage import PurgeSchedule
 from streambus_storage._tiered.lifetimes import COMPACTED_TABLE_RATIO
+from streambus_storage._tuples import NamedTuple
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Iterator

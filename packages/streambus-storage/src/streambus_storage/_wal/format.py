@@ -16,12 +16,13 @@ from __future__ import annotations
 
 import struct
 from itertools import accumulate, islice
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 
 import msgpack
 from xxhash import xxh3_64, xxh3_64_intdigest
 
 from streambus_storage._options import VALUE_BYTES_MAX
+from streambus_storage._tuples import NamedTuple
 from streambus_storage.errors import CorruptionError, FormatVersionError
 
 if TYPE_CHECKING:
