@@ -11,7 +11,9 @@ The other slots remain protected: one address cannot lock out all clients.
 from __future__ import annotations
 
 from collections import Counter
-from dataclasses import dataclass, field
+from dataclasses import field
+
+from streambus_broker.config.fast_dataclass import dataclass
 
 PEER_CONNECTIONS = 16
 """The reserve of connections for each other broker."""

@@ -134,10 +134,10 @@ def _read_installed_commands(prefixes: str | tuple[str, ...]) -> dict[str, str]:
     for folder in sys.path:
         with contextlib.suppress(OSError):
             for name in os.listdir(folder or "."):
-                stem, _, suffix = name.lower().rpartition(".")
-                if suffix not in ("dist-info", "egg-info") or not stem.startswith(prefixes):
+                if not (name.startswith(prefixes) and name.endswith((".dist-info", ".egg-info"))):
                     continue
-                distribution = stem.partition("-")[0].replace(".", "_")
+                stem = name.rpartition(".")[0]
+                distribution = stem.partition("-")[0].replace(".", "_").lower()
                 if distribution not in seen:
                     seen.add(distribution)
                     found |= _read_commands(os.path.join(folder, name, "entry_points.txt"))
