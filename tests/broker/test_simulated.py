@@ -5,9 +5,10 @@ from __future__ import annotations
 import pytest
 
 from tests.broker.scenario import Scenario
+from tests.support.slices import sliced
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", range(sliced(ci=1, full=3)))
 def test_acknowledged_records_are_not_lost_duplicated_or_reordered(seed: int) -> None:
     outcome = Scenario(seed, 5.0).run()
     assert outcome.acknowledged > 20

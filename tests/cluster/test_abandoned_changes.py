@@ -26,6 +26,7 @@ from streambus_protocol import (
 )
 from streambus_protocol.kafka.messages import offset_commit
 from streambus_protocol.kafka.messages.delete_groups import DeleteGroupsRequest
+from tests.broker.matrices import diagonal
 from tests.broker.raw import RawClient
 from tests.support.kafka_client import KafkaClient
 from tests.support.ports import free_ports
@@ -39,6 +40,7 @@ CHANGES = {
 }
 
 
+@diagonal
 @pytest.mark.parametrize("change", CHANGES)
 @pytest.mark.parametrize("stalled", ["controller", "followers"])
 def test_a_change_that_timed_out_never_starts(change, stalled):
@@ -94,6 +96,7 @@ def test_a_group_stays_if_its_deletion_timed_out(stalled):
     cluster.run(program)
 
 
+@diagonal
 @pytest.mark.parametrize("action", ["restart", "transfer"])
 @pytest.mark.parametrize("stalled", ["controller", "target"])
 def test_a_restart_or_transfer_that_timed_out_never_starts(action, stalled):

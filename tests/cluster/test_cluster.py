@@ -12,6 +12,7 @@ from streambus_broker.config.broker import BrokerConfig
 from streambus_broker.errors import BrokerError, ConfigError, StoredStateError
 from streambus_client import Admin, Consumer, Producer
 from tests.support.ports import free_ports
+from tests.support.slices import full_only
 from tests.support.waiting import wait_until
 
 if TYPE_CHECKING:
@@ -69,7 +70,14 @@ def test_another_brokers_directory_is_refused(cluster: Cluster) -> None:
         cluster.start(3, cluster.config(3, data_dir=str(cluster.path / "2")))
 
 
-@pytest.mark.parametrize("voters", ["", "3@127.0.0.1:1", "3@127.0.0.1:1,9@127.0.0.1:2"])
+@pytest.mark.parametrize(
+    "voters",
+    [
+        pytest.param("", marks=full_only),
+        pytest.param("3@127.0.0.1:1", marks=full_only),
+        "3@127.0.0.1:1,9@127.0.0.1:2",
+    ],
+)
 def test_a_broker_returns_to_its_cluster_whatever_voters_are_named(
     cluster: Cluster, voters: str
 ) -> None:

@@ -14,6 +14,8 @@ from streambus_protocol import (
     MetadataResponse,
     coordination_partition,
 )
+from tests.broker.matrices import diagonal
+from tests.support.slices import full_only
 
 CLIENT = "10.9.0.1"
 
@@ -49,6 +51,7 @@ async def work(cluster, count, job_s):
     return sorted(ends.values())
 
 
+@diagonal
 @pytest.mark.parametrize("round_trip_s", [0.03, 0.08, 0.3])
 @pytest.mark.parametrize("job_s", [0.02, 0.35])
 def test_distant_queue_worker_stays_busy(round_trip_s, job_s):
@@ -126,7 +129,7 @@ def test_request_between_brokers_times_out_only_on_silence():
     run(cluster, scenario, 0.03)
 
 
-@pytest.mark.parametrize("role", ["coordinator", "controller"])
+@pytest.mark.parametrize("role", ["coordinator", pytest.param("controller", marks=full_only)])
 def test_clients_resume_within_five_seconds_after_two_hosts_go_silent(role):
     cluster = SimulatedCluster(1, brokers=5)
     options = {"random": cluster.random}

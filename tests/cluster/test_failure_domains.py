@@ -21,11 +21,12 @@ from tests.support.layouts import crowding, sites
 from tests.support.ports import free_ports
 from tests.support.simulated_backups import URL, planned
 from tests.support.simulated_racks import Racks, margins, voters
+from tests.support.slices import full_only
 from tests.support.waiting import wait_until
 from tests.upgrades.releases import two_releases, upgraded
 
 
-@pytest.mark.parametrize("founders", [1, 3])
+@pytest.mark.parametrize("founders", [1, pytest.param(3, marks=full_only)])
 def test_each_rack_can_be_lost_whatever_the_order_of_joining(founders):
     cluster = Racks("a a b b c c", founders=founders)
 

@@ -11,9 +11,10 @@ from streambus_broker.testing import machine
 from streambus_client import AsyncAdmin, AsyncProducer, TopicPartition
 from tests.cluster.calm import ScriptedCluster, fault_free_shape
 from tests.cluster.hosts import PORT
+from tests.support.slices import sliced
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", range(sliced(ci=1, full=3)))
 def test_a_controller_is_elected_with_syncs_of_two_seconds(seed, monkeypatch):
     cluster = ScriptedCluster(seed)
     hosts, events = cluster.hosts, []

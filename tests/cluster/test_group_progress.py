@@ -11,6 +11,7 @@ from streambus_broker.http.metrics.queues import queue_metrics
 from streambus_broker.network.steps import run_to_completion
 from streambus_client import AsyncConsumer, AsyncProducer, TopicPartition
 from tests.links.sites import COMPACTED, TOPIC, Site, send_now
+from tests.support.slices import sliced
 
 GROUP = "billing"
 DAY_S = 86_400
@@ -74,8 +75,8 @@ async def write_at(site, timestamp_ms, count=1):
 def run(request):
     """Run a scenario, with a group at offset 0 whose coordinator has a replica, or has none."""
 
-    def run(scenario):
-        site = Site(0)
+    def run(scenario, ci_brokers=1 if request.param == "local replica" else 2):
+        site = Site(0, brokers=sliced(ci=ci_brokers, full=3))
 
         async def program():
             async with connected(site):
@@ -108,7 +109,7 @@ def test_a_stopped_group_keeps_its_times_with_a_new_coordinator(run):
         group = await account(site)
         assert group.lag_ms == group.waiting_ms >= (40 + 2 * SAMPLED_S) * 1000
 
-    run(scenario)
+    run(scenario, ci_brokers=3)
 
 
 def test_a_member_that_hangs_on_its_first_record_is_stalled(run):

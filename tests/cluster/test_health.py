@@ -12,6 +12,7 @@ from streambus_client._health.codes import KINDS
 from streambus_client.errors import BrokerUnreachableError, ClientError, TopicNotFoundError
 from streambus_storage.testing import SimulatedFileSystem
 from tests.repository.conftest import ROOT
+from tests.support.slices import sliced
 
 
 def run(cluster, scenario, **topic):
@@ -133,7 +134,7 @@ def test_replicas_out_of_sync_on_full_disks_get_the_remedy_for_full_disks():
     run(cluster, scenario)
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", range(sliced(ci=1, full=3)))
 def test_a_broker_can_fail_as_soon_as_health_says_so_after_a_disk_replacement(seed):
     cluster = SimulatedCluster(seed)
 

@@ -15,6 +15,7 @@ from streambus_client.errors import BrokerError, InvalidArgumentError
 from streambus_protocol import COORDINATION_TOPIC, HealthRequest, HealthResponse
 from tests.support.layouts import crowding, sites
 from tests.support.simulated_racks import Racks, margins, voters
+from tests.support.slices import full_only
 
 THREE_HOSTS = "-1 -2 -3 -1 -2 -3"
 FOUR_HOSTS = "-1 -2 -3 -4 -1 -2 -4"
@@ -32,7 +33,8 @@ async def wait_until_removed(admin, host):
 
 
 @pytest.mark.parametrize(
-    ("host", "to", "dead"), [("-1", None, ()), ("-2", None, (2, 6)), ("-2", "-4", ())]
+    ("host", "to", "dead"),
+    [pytest.param("-1", None, (), marks=full_only), ("-2", None, (2, 6)), ("-2", "-4", ())],
 )
 def test_a_removed_host_leaves_replicas_and_voters_on_distinct_hosts(host, to, dead):
     cluster = Racks(FOUR_HOSTS, founders=1)

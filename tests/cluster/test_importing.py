@@ -13,6 +13,7 @@ from streambus_client import AsyncAdmin, AsyncConsumer, AsyncImporter, AsyncProd
 from streambus_client.errors import ClientError, ImportConflictError
 from streambus_protocol import detach_batch, encode_batch, read_batch_header
 from tests.cluster.calm import ScriptedCluster
+from tests.support.slices import full_only
 
 if TYPE_CHECKING:
     from streambus_broker.partitions.replica_log import ReplicaLog
@@ -75,7 +76,9 @@ def batches_of(replica: ReplicaLog) -> list[bytes]:
     return [bytes(value[TOTALS_BYTES:]) for _, value in found]
 
 
-@pytest.mark.parametrize("seed", [1, 2, 3])
+@pytest.mark.parametrize(
+    "seed", [pytest.param(1, marks=full_only), 2, pytest.param(3, marks=full_only)]
+)
 def test_every_record_arrives_once_at_its_offset(seed: int) -> None:
     cluster, random = ScriptedCluster(seed), Random(seed)
     hosts = cluster.hosts

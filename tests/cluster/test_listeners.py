@@ -22,6 +22,7 @@ from streambus_protocol import (
 )
 from streambus_protocol.kafka import KafkaErrorCode
 from streambus_protocol.kafka.messages import describe_cluster, fetch, find_coordinator, metadata
+from tests.broker.matrices import diagonal
 from tests.broker.raw import RawClient
 from tests.releases.archive import shared_prefix
 from tests.support.barrier import metadata_barrier
@@ -232,6 +233,7 @@ class Replicating(SimulatedCluster):
         await super()._serve(machine, random)
 
 
+@diagonal
 @pytest.mark.parametrize("founders", [1, 3])
 @pytest.mark.parametrize(("restarted", "port"), [((1,), 7001), ((1, 2, 3), 7002)])
 def test_raft_returns_to_the_inter_broker_listener_even_if_that_moved(founders, restarted, port):

@@ -8,6 +8,8 @@ from streambus_broker.config.features import Feature
 from streambus_broker.testing import SimulatedCluster
 from streambus_client import AsyncAdmin, AsyncConsumer, AsyncProducer, TopicPartition
 from streambus_protocol import COORDINATION_TOPIC
+from tests.broker.matrices import diagonal
+from tests.support.slices import full_only
 from tests.upgrades.releases import two_releases
 
 PARTITION = TopicPartition("t", 0)
@@ -84,7 +86,12 @@ class World(SimulatedCluster):
 
 @pytest.mark.parametrize(
     ("fault", "gap_s"),
-    [("partition", 0), ("partition", 12), ("drop_packets", 0), ("refuse_connections", 0)],
+    [
+        pytest.param("partition", 0, marks=full_only),
+        ("partition", 12),
+        ("drop_packets", 0),
+        pytest.param("refuse_connections", 0, marks=full_only),
+    ],
 )
 def test_a_leader_without_followers_hands_over_until_the_fault_ends(fault, gap_s):
     world = World(4)
@@ -135,6 +142,7 @@ def test_a_controller_that_is_cut_from_its_followers_hands_over_both_roles():
     world.play(scenario)
 
 
+@diagonal
 @pytest.mark.parametrize("sync_s", [2, 60])
 @pytest.mark.parametrize("role", ["follower", "leader", "controller"])
 def test_writes_bypass_one_slow_disk(role, sync_s):

@@ -17,6 +17,7 @@ from streambus_broker.config.broker import BrokerConfig
 from streambus_client import AsyncConsumer, AsyncProducer
 from tests.cluster.calm import ScriptedCluster, fault_free_shape
 from tests.support.clients import TOPIC
+from tests.support.slices import full_only
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -113,7 +114,9 @@ class Paused:
             assert self.cluster.controller() is wanted
 
 
-@pytest.mark.parametrize("controls", [False, True], ids=["a-broker", "the-controller"])
+@pytest.mark.parametrize(
+    "controls", [pytest.param(False, marks=full_only), True], ids=["a-broker", "the-controller"]
+)
 def test_clients_fail_over_from_a_paused_leader_in_three_seconds(
     controls: bool,
 ) -> None:

@@ -8,6 +8,7 @@ import pytest
 from streambus_broker.testing import SimulatedCluster
 from streambus_client import AsyncAdmin, AsyncConsumer, AsyncProducer
 from streambus_client.errors import RecordTooLargeError
+from tests.support.slices import sliced
 
 ROUND_TRIP_S, HOST = 0.08, "10.0.1.1"
 
@@ -76,7 +77,7 @@ def test_slow_line_carries_each_batch_once(acks):
     assert took_s < 1.1 * 2_000_000 / bytes_per_s
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", range(sliced(ci=1, full=3)))
 def test_faults_and_refusals_keep_order_and_offsets(seed):
     cluster = SimulatedCluster(seed)
 
@@ -103,7 +104,7 @@ def test_faults_and_refusals_keep_order_and_offsets(seed):
     run(cluster, scenario, partitions=2, settings={"max_message_bytes": 2000}, batch_bytes_max=256)
 
 
-@pytest.mark.parametrize("seed", range(2))
+@pytest.mark.parametrize("seed", range(sliced(ci=1, full=2)))
 def test_transaction_survives_lost_connections_and_split_batches(seed):
     cluster, values = SimulatedCluster(seed), [b"%0500d" % number for number in range(200)]
 

@@ -3,6 +3,7 @@
 import pytest
 
 from tests.cluster.progress import MBIT, Conditions, NoProgressError, ProgressScenario
+from tests.support.slices import full_only
 
 CASES = {
     "the first rack has most of the first brokers": Conditions("aabbc", "rack loses power"),
@@ -19,11 +20,14 @@ def test_work_gets_done_when(case):
     assert ProgressScenario(1, conditions=given).run().consumed == given.producers * given.records
 
 
-@pytest.mark.parametrize("seed", [13, 19, 27])
+@pytest.mark.parametrize(
+    "seed", [13, pytest.param(19, marks=full_only), pytest.param(27, marks=full_only)]
+)
 def test_work_gets_done_in_drawn_conditions(seed):
     assert ProgressScenario(seed).run().consumed
 
 
+@full_only
 def test_a_seed_repeats_exactly():
     assert ProgressScenario(4).run() == ProgressScenario(4).run()
 

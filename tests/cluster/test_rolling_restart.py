@@ -16,6 +16,7 @@ from streambus_client import Admin, TopicPartition
 from tests.cluster.background_load import TOPIC, Loads
 from tests.repository.conftest import ROOT
 from tests.support.command_line import streambus
+from tests.support.slices import sliced
 from tests.support.waiting import wait_until
 
 if TYPE_CHECKING:
@@ -35,7 +36,7 @@ def test_the_commands_of_an_upgrade_fail_no_send(tmp_path: Path) -> None:
         with Admin(cluster.address) as admin:
             admin.create_topic(TOPIC, partitions=PARTITIONS, replication_factor=3)
             before = {each.node_id: each.epoch for each in admin.describe_cluster().members}
-            with Loads(cluster.address, PARTITIONS) as loads:
+            with Loads(cluster.address, PARTITIONS, pause_s=sliced(ci=0.03, full=0.005)) as loads:
                 for line in COMMANDS:
                     done = streambus(*shlex.split(line)[1:], address=cluster.address)
                     assert done.returncode == 0, done.stderr

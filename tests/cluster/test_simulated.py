@@ -5,18 +5,19 @@ from __future__ import annotations
 import pytest
 
 from tests.cluster.scenario import Scenario
+from tests.support.slices import sliced
 
 
-@pytest.mark.parametrize("first", range(0, 12, 6))
+@pytest.mark.parametrize("first", sliced(ci=[0], full=range(0, 12, 6)))
 def test_acknowledged_records_are_not_lost_duplicated_or_reordered(first: int) -> None:
-    outcomes = [Scenario(seed).run() for seed in range(first, first + 6)]
+    outcomes = [Scenario(seed).run() for seed in range(first, first + sliced(ci=4, full=6))]
     assert sum(outcome.acknowledged for outcome in outcomes) > 100
     assert sum(outcome.consumed for outcome in outcomes) > 100
     assert sum(outcome.followed for outcome in outcomes) > 5
 
 
 def test_a_seed_repeats_exactly_and_another_differs() -> None:
-    one, again, other = (Scenario(seed, 3.0).run() for seed in (100, 100, 101))
+    one, again, other = (Scenario(seed, sliced(ci=1.0, full=3.0)).run() for seed in (100, 100, 101))
     assert one == again
     assert one.digest != other.digest
 

@@ -5,14 +5,16 @@ import pytest
 from streambus_broker.testing import first_failing_seed
 from tests.cluster.tiered import TieredScenario
 from tests.support.history import CheckFailedError
+from tests.support.slices import full_only, sliced
 
 
 def test_tiered_records_survive_the_faults_of_brokers_and_store():
-    outcomes = [TieredScenario(seed).run() for seed in range(4)]
+    outcomes = [TieredScenario(seed).run() for seed in range(sliced(ci=2, full=4))]
     for kind in ("segments uploaded", "objects deleted", "remote bytes read"):
         assert sum(each.work[kind] for each in outcomes) > 10
 
 
+@full_only
 def test_a_seed_repeats_exactly():
     assert TieredScenario(5, 1.0).run() == TieredScenario(5, 1.0).run()
 

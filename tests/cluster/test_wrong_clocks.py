@@ -9,6 +9,7 @@ from streambus_broker.controller import common_time
 from streambus_broker.objects.sealing import LOGS
 from streambus_broker.testing import SimulatedCluster
 from streambus_client import AsyncAdmin, AsyncConsumer, AsyncProducer, TopicPartition
+from tests.broker.matrices import diagonal
 from tests.remote.support import TIERED, start_tiering, tiered_cluster, until, until_remote
 from tests.support.simulated_backups import URL
 from tests.transactions.test_late_markers import Writer
@@ -65,6 +66,7 @@ async def skewed(admin):
     return {node for each in warnings if each.code == "clock_skew" for node in each.brokers}
 
 
+@diagonal
 @either_way
 @pytest.mark.parametrize(
     ("brokers", "how"),

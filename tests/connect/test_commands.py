@@ -8,6 +8,7 @@ import pytest
 
 from streambus_connect._failure_points import intercepted
 from streambus_connect._runtime.checkpoints import stored_position
+from tests.broker.matrices import diagonal
 from tests.connect.commands import FAULTY, connect, paste, rows
 from tests.connect.events import SINK, SOURCE, Events, numbers
 from tests.support.ports import free_ports
@@ -128,6 +129,7 @@ def test_reset_moves_a_sink_in_destination_and_group(pipeline, sink, events, opt
     assert b"".join(sorted(events.values())).decode() == repeated
 
 
+@diagonal
 @pytest.mark.parametrize("is_repeated", [False, True])
 @pytest.mark.parametrize("point", ["before reset", "before reset offsets", "after reset offsets"])
 def test_failed_reset_moves_all_positions_or_none(pipeline, sink, events, point, is_repeated):

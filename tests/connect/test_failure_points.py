@@ -10,6 +10,7 @@ import time_machine
 from streambus_connect.testing import crash_test_sink, crash_test_source
 from tests.connect.endpoint import Endpoint
 from tests.connect.lake.lakes import Lake
+from tests.support.slices import full_only
 
 SOURCE = "commit records", "acknowledge records"
 SINK = "recover", "write", "store coverage", "commit offsets"
@@ -23,7 +24,10 @@ def around(*steps):
 
 @pytest.mark.parametrize(
     ("settings", "topic"),
-    [({"tables": ["public.t"]}, "in.public.t"), ({"outbox": "public.t"}, "outbox.event.a")],
+    [
+        ({"tables": ["public.t"]}, "in.public.t"),
+        pytest.param({"outbox": "public.t"}, "outbox.event.a", marks=full_only),
+    ],
     ids=["table", "outbox"],
 )
 def test_postgres(pipeline, database, settings, topic):
@@ -64,6 +68,7 @@ def test_tail_during_rotation(pipeline):
     assert len({each.key for each in pipeline.records("t")}) == 1
 
 
+@full_only  # test_tail.py has its crashes in CI
 def test_tail_with_records_that_span_rotations(pipeline):
     def write(numbers):
         if numbers.start % 40:
@@ -104,7 +109,9 @@ def test_schedule(pipeline):
 
 
 @pytest.mark.parametrize(
-    ("mode", "value"), [("insert", b'{"id": %d}'), ("cdc", CREATED)], ids=["insert", "cdc"]
+    ("mode", "value"),
+    [pytest.param("insert", b'{"id": %d}', marks=full_only), ("cdc", CREATED)],
+    ids=["insert", "cdc"],
 )
 def test_sql(pipeline, database, mode, value):
     database.execute(f"create table t (id int {'primary key' * (mode == 'cdc')})")
@@ -119,7 +126,9 @@ def test_sql(pipeline, database, mode, value):
 
 
 @pytest.mark.parametrize(
-    ("kind", "step"), [("parquet", "publish"), ("delta", "commit schema")], ids=["files", "delta"]
+    ("kind", "step"),
+    [pytest.param("parquet", "publish", marks=full_only), ("delta", "commit schema")],
+    ids=["files", "delta"],
 )
 def test_lake_with_power_loss(pipeline, tmp_path, kind, step):
     lake = Lake(tmp_path, kind)
@@ -133,7 +142,7 @@ def test_lake_with_power_loss(pipeline, tmp_path, kind, step):
     assert points >= around(*SINK, "commit", "sync", step)
 
 
-@pytest.mark.parametrize("workers", [1, 4])
+@pytest.mark.parametrize("workers", [pytest.param(1, marks=full_only), 4])
 def test_http(pipeline, workers):
     with Endpoint() as endpoint:
         points = crash_test_sink(

@@ -8,6 +8,7 @@ from streambus_connect import Position
 from streambus_connect._failure_points import intercepted
 from streambus_connect._runtime.positions import advanced, positions_after, verified_offsets
 from streambus_connect.errors import InvalidRecordError
+from tests.broker.matrices import diagonal
 from tests.connect.events import SINK, Events, numbers
 from tests.connect.lake.lakes import Lake
 from tests.support.waiting import wait_until
@@ -108,6 +109,7 @@ def test_outage_before_the_first_write_skips_nothing(pipeline, events, start):
     running.wait(lambda: pipeline.admin.describe_group("connect-out").partitions[0].offset == 10)
 
 
+@diagonal
 @pytest.mark.parametrize("count", [3, 10, 30])
 @pytest.mark.parametrize("is_running", [False, True])
 def test_recreated_topic_stops_the_sink(pipeline, events, start, count, is_running):

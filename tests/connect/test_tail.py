@@ -32,6 +32,7 @@ from streambus_connect._tail.source import TailSettings, TailSource
 from streambus_connect.errors import ConfigError, FatalError, GapError, OutageError
 from tests.connect.commands import connect
 from tests.connect.postgres.test_rollback import former  # noqa: F401 - a fixture
+from tests.support.slices import sliced
 from tests.support.waiting import wait_until
 
 LOG = Path("app.log")
@@ -324,7 +325,7 @@ ROTATIONS = {
 
 
 @pytest.mark.parametrize("mode", ROTATIONS)
-@pytest.mark.parametrize("seed", [2, 4, 9])
+@pytest.mark.parametrize("seed", sliced(ci=[2], full=[2, 4, 9]))
 def test_rotations_on_disk_are_read_once_in_order(tail, pause, clock, mode, seed):
     tail.paths, tail.settings = ("app.log",), {"rotated_folders": ("../archive",)}
     random, rotator, written = Random(seed), Rotator(**ROTATIONS[mode]), [b"first"]
@@ -912,7 +913,7 @@ def test_lines_of_a_moved_file_arrive_once_its_folder_is_listed(tail):
     assert (tail.lines(), tail.states()) == ([b"2"], [])
 
 
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.parametrize("seed", range(sliced(ci=5, full=20)))
 def test_random_history_delivers_each_line_once_in_order(tail, seed):
     random, records = Random(seed), []
     tail.paths = (random.choice(["*.log", "*"]),)
@@ -1069,7 +1070,7 @@ def test_multiline_records_cross_chunks_of_a_compressed_rotation(tail):
 
 
 @pytest.mark.parametrize("mode", ROTATIONS)
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", range(sliced(ci=1, full=3)))
 def test_multiline_records_survive_rotations_and_crashes(tail, clock, mode, seed):
     """elastic/beats#47336, fluent/fluent-bit#3538: a rotation split a record."""
     tail.paths, tail.settings = ("app.log",), JOINED | {"rotated_folders": ("../archive", "old")}

@@ -18,6 +18,7 @@ from streambus_protocol import (
 )
 from tests.broker.raw import RawClient
 from tests.coordinators.scenario import GroupScenario
+from tests.support.slices import full_only
 from tests.support.waiting import wait_until
 
 if TYPE_CHECKING:
@@ -109,7 +110,7 @@ def test_a_flood_of_heartbeats_is_not_kept(delayed: Joined) -> None:
     wait_until(lambda: delayed.route.stats.requests > served, "the first heartbeats")
 
 
-@pytest.mark.parametrize("seed", [0, 10])
+@pytest.mark.parametrize("seed", [0, pytest.param(10, marks=full_only)])
 def test_groups_hold_under_faults(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     plain = GroupScenario(seed, 3.0, short=True).run()
     assert GroupScenario(seed, 3.0, short=True).run() == plain

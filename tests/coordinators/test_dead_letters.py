@@ -10,6 +10,7 @@ import pytest
 
 from streambus_broker.testing import SimulatedCluster
 from streambus_client import AsyncAdmin, AsyncConsumer, AsyncProducer
+from tests.support.slices import sliced
 
 if TYPE_CHECKING:
     from streambus_client import Record
@@ -79,7 +80,7 @@ def test_dead_lettered_record_is_not_redelivered() -> None:
     assert sorted(DeadLetterRun(1, None).run()) == [b"3", b"4", b"7"]  # type: ignore[type-var]  # bytes
 
 
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.parametrize("seed", range(sliced(ci=2, full=6)))
 def test_killed_worker_dead_letters_each_record_once(seed: int) -> None:
     lives_s = 0.02 + 0.015 * seed + Random(seed).random() * 0.02
     assert sorted(DeadLetterRun(seed, lives_s).run()) == [b"3", b"4", b"7"]  # type: ignore[type-var]  # bytes

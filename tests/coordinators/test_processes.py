@@ -14,6 +14,7 @@ from streambus_broker.demo.cluster import ClusterProcesses, local_addresses
 from streambus_client import Admin, Consumer, Producer
 from streambus_client.errors import ClientError
 from streambus_protocol import COORDINATION_TOPIC, coordination_partition
+from tests.support.slices import full_only
 from tests.support.waiting import wait_until
 
 if TYPE_CHECKING:
@@ -48,6 +49,7 @@ class Worker:
         self.process.wait()
 
 
+@full_only  # CI kills workers and coordinators in the simulator
 def test_workers_and_a_coordinator_die_and_every_record_is_handled(tmp_path: Path) -> None:
     cluster = ClusterProcesses(str(tmp_path), local_addresses(3), "orders")
     with ExitStack() as stack:

@@ -12,6 +12,7 @@ from streambus_broker.coordinators import shard
 from tests.cluster.mutant_injection import injected
 from tests.coordinators.scenario import GroupScenario
 from tests.support.seeded_bugs import Mutant
+from tests.support.slices import sliced
 
 MUTANTS = [
     Mutant(
@@ -49,10 +50,10 @@ def _short_logs(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_partitions_have_one_reader_and_records_are_handled() -> None:
-    outcomes = [GroupScenario(seed, 5.0).run() for seed in range(3)]
+    outcomes = [GroupScenario(seed, 5.0).run() for seed in sliced(ci=[2], full=range(3))]
     assert sum(outcome.consumed for outcome in outcomes) > 100
     assert all(outcome.cut for outcome in outcomes)
-    assert GroupScenario(2, 5.0).run() == outcomes[2], "a seed does not repeat exactly"
+    assert GroupScenario(2, 5.0).run() == outcomes[-1], "a seed does not repeat exactly"
 
 
 def test_no_duplicates_without_faults() -> None:

@@ -9,6 +9,7 @@ from streambus_client import AsyncConsumer
 from tests.links.sites import LINK, TOPIC, create_linked_topic, two_sites
 from tests.links.test_following import stopped
 from tests.links.test_switching import reverse
+from tests.support.slices import full_only
 
 
 async def purge_unseen(source, mirror, *left):
@@ -26,7 +27,9 @@ async def purge_unseen(source, mirror, *left):
     return start
 
 
-@pytest.mark.parametrize(("left", "atomic"), [([], False), ([b"left"], True)])
+@pytest.mark.parametrize(
+    ("left", "atomic"), [pytest.param([], False, marks=full_only), ([b"left"], True)]
+)
 def test_purges_block_neither_failover_nor_failback(left, atomic):
     async def story(east, west):
         await east.admin.create_topic(TOPIC, partitions=1)

@@ -16,6 +16,7 @@ from streambus_client import Admin, Consumer, Producer, Record
 from streambus_client.errors import ClientError
 from streambus_protocol import ErrorCode
 from tests.links.sites import LINK, TOPIC
+from tests.support.slices import full_only
 from tests.support.waiting import wait_until
 
 if TYPE_CHECKING:
@@ -58,6 +59,7 @@ def records_of(admin: Admin, address: str) -> list[Record]:
         return sorted(itertools.islice(consumer, count))
 
 
+@full_only  # CI kills the brokers of both sites in the simulator
 @pytest.mark.timeout(600)
 def test_leaders_die_on_both_sides_and_nothing_is_lost(tmp_path: Path) -> None:
     addresses = local_addresses(6)

@@ -20,6 +20,7 @@ from streambus_protocol.kafka.messages.delete_records import (
     DeleteRecordsTopic,
 )
 from tests.migrate.cluster import COMMAND, MigrationRunner, fill
+from tests.support.slices import sliced
 
 if TYPE_CHECKING:
     from streambus_broker.embedded import EmbeddedBroker
@@ -110,7 +111,7 @@ def test_copier_that_is_killed_repeatedly_copies_each_record_once(
         while not going.is_set():
             for partition in range(3):
                 fill(client, "t", partition, b"z" * 50_000, b"", None)
-            time.sleep(0.001)
+            time.sleep(sliced(ci=0.03, full=0.001))
 
     loading = threading.Thread(target=load)
     loading.start()

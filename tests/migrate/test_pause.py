@@ -30,6 +30,7 @@ from tests.migrate.cluster import MigrationRunner
 from tests.migrate.real.programs import read_all
 from tests.migrate.test_switch_checks import member
 from tests.migrate.test_whole_switch import CUTOVER, offsets, states, write
+from tests.support.slices import sliced
 from tests.support.waiting import wait_until
 
 pytest.importorskip("crc32c", reason="the extra 'kafka' is not installed")
@@ -174,7 +175,11 @@ class Migration:
 
 @pytest.mark.parametrize(
     ("kind", "size"),
-    [("plain", (100, 3, 50)), ("transactional", (12, 3, 12)), ("compacted", (12, 3, 12))],
+    [
+        ("plain", sliced(ci=(12, 3, 12), full=(100, 3, 50))),
+        ("transactional", (12, 3, 12)),
+        ("compacted", (12, 3, 12)),
+    ],
 )
 def test_round_trips_of_a_hold_do_not_grow(tmp_path, source, target, kind, size):
     counts = []
@@ -262,7 +267,7 @@ def test_command_that_ends_after_any_write_is_finished_by_the_next(
             raise KilledError
         return found
 
-    for count in itertools.count():
+    for count in itertools.count(step=sliced(ci=3, full=1)):
         if direction == "roll_back":
             small.move.run(*CUTOVER)
         writes_left = itertools.count(count, -1)

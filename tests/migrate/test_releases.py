@@ -12,6 +12,7 @@ from tests.migrate.real.programs import read_all
 from tests.migrate.test_whole_switch import CUTOVER, offsets, write
 from tests.releases.archive import shared_prefix
 from tests.support.kafka_client import KafkaClient
+from tests.support.slices import full_only
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.timeout(600)
@@ -31,7 +32,11 @@ with dual_write(sys.argv[1], target_kafka=sys.argv[2]) as address:
 """
 
 
-@pytest.fixture(scope="module", params=["d3b8c102", "9ab3e4c0"], ids=["0.8.0", "0.9.0"])
+@pytest.fixture(
+    scope="module",
+    params=[pytest.param("d3b8c102", marks=full_only), "9ab3e4c0"],
+    ids=["0.8.0", "0.9.0"],
+)
 def release(request, tmp_path_factory):
     return shared_prefix(request.param, tmp_path_factory)
 

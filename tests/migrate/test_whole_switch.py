@@ -19,6 +19,7 @@ from tests.migrate.cluster import MigrationRunner
 from tests.migrate.real.programs import read_all
 from tests.support.line import Line
 from tests.support.ports import free_ports
+from tests.support.slices import full_only
 from tests.support.waiting import wait_until
 
 pytest.importorskip("crc32c", reason="the extra 'kafka' is not installed")
@@ -166,7 +167,7 @@ def test_plan_of_a_release_follows_kafka_only_where_it_keeps_more(move, old, new
     assert move.run("topics").count("set retention_ms=9000000") == 1
 
 
-@pytest.mark.parametrize("by_hand", [False, True])
+@pytest.mark.parametrize("by_hand", [False, pytest.param(True, marks=full_only)])
 def test_records_left_in_kafka_are_named_and_brought_over_once(
     source, target, move, old, new, by_hand
 ):

@@ -11,6 +11,7 @@ from streambus_broker.status.queues import QueueMonitor
 from streambus_client import AsyncConsumer, AsyncProducer, AsyncQueueConsumer, TopicPartition
 from streambus_protocol import CreateQueueRequest
 from tests.queues.raw import DAY_MS, REJECT, RELEASE, Member, offsets, simulate, simulated
+from tests.support.slices import sliced
 
 COMPACTED = {"cleanup_policy": "compact", "max_compaction_lag_ms": 1}
 EXPIRED, GIVEN_UP = "queue_records_expired", "queue_records_given_up"
@@ -114,7 +115,7 @@ class Run:
         return queue
 
 
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.parametrize("seed", range(sliced(ci=2, full=6)))
 def test_sum_holds_through_retention_compaction_purge_reset_and_added_partitions(seed):
     async def scenario(world):
         run, kind = Run(world, seed), ("queue", "share")[seed % 2]

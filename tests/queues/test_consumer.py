@@ -26,7 +26,9 @@ from streambus_client.errors import (
     TopicNotFoundError,
     WrongGroupKindError,
 )
+from tests.broker.matrices import diagonal
 from tests.queues.raw import DAY_MS, offsets, simulate, simulated
+from tests.support.slices import full_only
 
 HOST = "10.0.9.9"
 
@@ -390,6 +392,7 @@ async def test_one_slow_worker_serves_all_leaders_and_later_partitions(world):
     assert set(handler.attempts) == {1}
 
 
+@diagonal
 @pytest.mark.parametrize("fault", ["kill", "pause"])
 @pytest.mark.parametrize("role", ["leader", "coordinator"])
 def test_a_run_survives_a_failover(fault, role):
@@ -440,6 +443,7 @@ def run_with_faults(seed):
     return trace
 
 
+@full_only
 def test_the_same_seed_gives_the_same_trace():
     assert run_with_faults(1) == run_with_faults(1)
 

@@ -5,6 +5,7 @@ import asyncio
 import pytest
 
 from tests.queues.raw import REJECT, RELEASE, offsets, simulate, simulated
+from tests.support.slices import sliced
 
 
 @simulated()
@@ -68,7 +69,7 @@ async def test_redrive_returns_each_dead_record_once(world):
 
 
 @pytest.mark.parametrize("victim", ["leader", "coordinator"])
-@pytest.mark.parametrize("after_ms", range(0, 36, 5))
+@pytest.mark.parametrize("after_ms", sliced(ci=range(5, 36, 15), full=range(0, 36, 5)))
 def test_letters_are_written_once_if_a_broker_dies(victim, after_ms):
     async def scenario(world):
         await world.send(5)

@@ -20,10 +20,11 @@ from streambus_protocol import COORDINATION_TOPIC
 from tests.kafka.conftest import Site
 from tests.queues import worker
 from tests.queues.worker import GROUP, TOPIC
+from tests.support.slices import sliced
 
-JOBS = 100_000
-KINDS = ("blocking", "kafka", "async", "kafka") * 4
-VICTIMS = ("leader", "coordinator", "dead letter leader", "leader")
+JOBS = sliced(ci=18_000, full=100_000)
+KINDS = ("blocking", "kafka", "async", "kafka") * sliced(ci=1, full=4)
+VICTIMS = ("leader", "coordinator", "dead letter leader", *sliced(ci=(), full=["leader"]))
 DEAD = "jobs.dead"
 RETRY = Retry(6, wait_ms=100, wait_ms_max=400)
 POISON = range(7, JOBS, 500)

@@ -11,6 +11,7 @@ from tests.queues.routine import RoutineScenario
 from tests.queues.scenario import QueueScenario
 from tests.support.history import CheckFailedError
 from tests.support.seeded_bugs import Mutant
+from tests.support.slices import sliced
 
 
 def test_every_record_ends_once_under_faults_and_a_seed_repeats_exactly():
@@ -41,7 +42,7 @@ def test_a_leader_that_does_not_wait_for_holders_is_found():
         run_routine_seeds()
 
 
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.parametrize("seed", range(sliced(ci=2, full=6)))
 def test_only_the_jobs_that_crash_workers_die(seed):
     CulpritScenario(seed).run()
 

@@ -14,6 +14,7 @@ from streambus_broker.queues.state import DEAD_PAGES_MAX, QueueState, backoff_ms
 from streambus_client import Retry
 from streambus_protocol import Acknowledgement, QueuePage
 from tests.queues.raw import ACCEPT, REJECT, RELEASE, RENEW, RETURN
+from tests.support.slices import sliced
 
 LOCK_MS, ATTEMPTS = 500, 4
 OWNERS = (object(), object(), object())
@@ -183,7 +184,7 @@ class Run:
         assert progress.start_offset == min(unfinished, default=progress.cursor)
 
 
-@pytest.mark.parametrize("seed", range(42))
+@pytest.mark.parametrize("seed", range(sliced(ci=12, full=42)))
 def test_state_agrees_with_the_model_and_finishes_every_record(seed):
     run = Run(seed)
     weights = {

@@ -22,6 +22,7 @@ from tests.remote.support import (
     until_remote,
 )
 from tests.remote.test_jobs import PASSES_S, has_three_voters
+from tests.support.slices import sliced
 
 
 def play(story, *counts, **settings):
@@ -174,7 +175,7 @@ def test_a_living_cluster_is_fenced_before_its_controller_notices():
     play(story)
 
 
-@pytest.mark.parametrize("delay_s", [0.2, 0.35, 0.5, 0.65])
+@pytest.mark.parametrize("delay_s", sliced(ci=[0.35, 0.5], full=[0.2, 0.35, 0.5, 0.65]))
 def test_a_rebuild_survives_the_loss_of_its_controller(delay_s):
     async def story(old, new):
         await upload(old, *numbered(0, 6))

@@ -9,6 +9,7 @@ import pytest
 from streambus_broker.tiering.spool import Spool
 from streambus_client import AsyncProducer, TopicPartition
 from streambus_protocol import encode_batch, read_batch_header
+from tests.broker.matrices import diagonal
 from tests.remote.support import TIERED, URL, brokers, logs, start_tiering, until, until_remote
 from tests.remote.test_jobs import has_three_voters, simulated
 from tests.remote.test_last_copy import findings
@@ -50,6 +51,7 @@ async def come_back(site, route):
     await until(lambda: site.record.partition_id not in node.store.partition_ids())
 
 
+@diagonal
 @pytest.mark.parametrize("route", ["follower", "elected", "reassigned"])
 @pytest.mark.parametrize("fault", ["lost", "corrupt", "lost in an outage"])
 def test_an_outdated_replica_uploads_the_last_copy(route, fault):

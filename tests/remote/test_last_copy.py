@@ -35,6 +35,7 @@ from tests.remote.support import (
     until_remote,
 )
 from tests.remote.test_jobs import PASSES_S, Site, simulated, value
+from tests.support.slices import sliced
 
 
 async def findings(site):
@@ -453,7 +454,10 @@ def test_a_transaction_stays_ended_when_its_marker_leaves_the_disk():
         assert site.log.transactions.stable_offset(3) == 3
 
 
-@pytest.mark.parametrize("seed", [*range(6), 270])  # 270 spools a log without a checkpoint
+@pytest.mark.parametrize(
+    "seed",
+    [*range(sliced(ci=1, full=6)), 270],  # 270 spools a log without a checkpoint
+)
 def test_operators_and_store_faults_leave_a_copy(seed):
     assert OperatorScenario(seed).run().acknowledged
 

@@ -8,6 +8,7 @@ from tests.atomic_links import simulate as atomic_links
 from tests.links import simulate as links
 from tests.links.sites import TOPIC
 from tests.remote.support import SETTINGS, TIERED, logs, start_tiering, until
+from tests.support.slices import full_only, sliced
 
 
 def with_tiering(scenario):
@@ -30,6 +31,8 @@ async def tier_topic(site):
     await site.admin.alter_topic(TOPIC, config=TIERED)
 
 
-@pytest.mark.parametrize("subject", [links, atomic_links], ids=["plain", "atomic"])
+@pytest.mark.parametrize(
+    "subject", [links, pytest.param(atomic_links, marks=full_only)], ids=["plain", "atomic"]
+)
 def test_tiered_sites_fail_over_and_back(subject):
-    assert with_tiering(subject.Scenario)(2, 3.0).run().acknowledged
+    assert with_tiering(subject.Scenario)(2, sliced(ci=1.0, full=3.0)).run().acknowledged

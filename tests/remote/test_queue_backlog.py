@@ -12,6 +12,7 @@ from streambus_broker.queues.reclaim import relock
 from streambus_broker.queues.state import QueueState
 from streambus_client import AsyncProducer, AsyncQueueConsumer, TopicPartition
 from streambus_protocol import Acknowledgement, QueueProgress, QueueTotals
+from tests.broker.matrices import diagonal
 from tests.links.sites import AbortError
 from tests.queues.raw import RENEW, offsets, simulate
 from tests.queues.test_health import findings
@@ -19,6 +20,7 @@ from tests.queues.test_listing import client, listed
 from tests.remote.support import SETTINGS, brokers, logs, start_tiering, until
 from tests.remote.test_queues import offload, restart_without_store, send, take, tiered
 from tests.support.seeds import chosen_seed
+from tests.support.slices import sliced
 
 DOWN, HUNG, SLOW = {"failing": 1}, {"answers_s": 60}, {"answers_s": 2}
 
@@ -51,6 +53,7 @@ async def finish(member, count):
     return offsets(jobs)
 
 
+@diagonal
 @pytest.mark.parametrize("order", ["none", "key"])
 @pytest.mark.parametrize(("fault", "count"), [(DOWN, 3), (HUNG, 1), (SLOW, 1)], ids=str)
 def test_local_jobs_pass_the_backlog_and_every_job_runs_once(fault, count, order):
@@ -221,7 +224,7 @@ class OrderedRun:
         self.done = set(range(start))
 
 
-@pytest.mark.parametrize("number", range(2))
+@pytest.mark.parametrize("number", range(sliced(ci=1, full=2)))
 def test_jobs_without_a_key_pass_and_keys_keep_their_order_through_random_faults(number):
     async def scenario(world):
         run = OrderedRun(world, seed)

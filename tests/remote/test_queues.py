@@ -11,6 +11,7 @@ from streambus_broker.queues.pages import Page, PageTable
 from streambus_client import Admin, AsyncProducer, AsyncQueueConsumer
 from streambus_protocol import COORDINATION_TOPIC, ErrorCode, TopicPartition, kafka
 from tests.broker.conftest import config_for
+from tests.broker.matrices import diagonal
 from tests.links.sites import AbortError
 from tests.queues.raw import REJECT, RELEASE, offsets, simulate, simulated
 from tests.queues.share_client import Member
@@ -221,6 +222,7 @@ async def test_locks_on_remote_records_are_reclaimed_from_a_slow_store(world):
         assert (await world.status()).acquired == 40
 
 
+@diagonal
 @pytest.mark.parametrize("fault", [{"failing": 1}, {"answers_s": 10_000}], ids=str)
 @pytest.mark.parametrize("order", ["key", "none"])
 def test_local_jobs_do_not_wait_for_remote_ones_after_a_restart(order, fault):

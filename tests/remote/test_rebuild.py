@@ -11,6 +11,7 @@ from streambus_client.errors import BrokerError
 from tests.recovery.test_matrix import consumer_of, drain
 from tests.remote.sites import TieredSite, fill, numbered
 from tests.remote.support import URL, start_tiering
+from tests.support.slices import full_only
 
 
 def play(story):
@@ -33,7 +34,15 @@ def play(story):
             assert await site.values() == numbered(0, 20)
 
 
-@pytest.mark.parametrize("loss", ["newest", "corrupt", "older", "all"])
+@pytest.mark.parametrize(
+    "loss",
+    [
+        pytest.param("newest", marks=full_only),
+        "corrupt",
+        pytest.param("older", marks=full_only),
+        "all",
+    ],
+)
 def test_a_rebuild_restores_the_segments_and_epochs(loss, monkeypatch):
     for module in (manifest, rebuild):
         monkeypatch.setattr(module, "SEGMENTS_MAX", 2)

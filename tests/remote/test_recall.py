@@ -15,6 +15,7 @@ from tests.links.sites import TOPIC
 from tests.remote.sites import TieredSite, fill, numbered
 from tests.remote.support import TIERED, brokers, logs, start_tiering, until, until_remote
 from tests.remote.test_jobs import PASSES_S, has_three_voters, simulated, value
+from tests.support.slices import sliced
 
 
 async def recall(site):
@@ -32,7 +33,7 @@ async def move_to_new_replica(site):
     await until(lambda: site.record.replicas == (target,) and len(logs(site.cluster, "t")) == 1)
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", range(sliced(ci=1, full=3)))
 def test_all_replicas_get_all_records_despite_kills_and_a_new_disk(seed):
     @simulated(brokers=3, seed=seed)
     async def scenario(site):

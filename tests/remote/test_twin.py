@@ -34,9 +34,11 @@ from tests.remote.reading import (
     move,
 )
 from tests.remote.support import brokers, start_tiering, tiered_cluster, until, until_remote
+from tests.support.slices import sliced
 
 TOPICS = ("tiered", "plain")
 SEEDS = range(int(os.environ.get("STREAMBUS_TWIN_SEEDS", "6")))
+CI_SEEDS = [0, 5]  # moves, and odd timestamps with a local tail
 TIMES_MS = 10_000
 
 
@@ -140,7 +142,7 @@ async def answers(cluster, topic, random):
     return found
 
 
-@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("seed", sliced(ci=CI_SEEDS, full=SEEDS))
 def test_a_tiered_topic_answers_as_its_untiered_twin(seed, monkeypatch):
     monkeypatch.setattr("streambus_broker.remote.segment.CHUNK_BYTES", 1000)
     monkeypatch.setattr("streambus_broker.remote.manifest.SEGMENTS_MAX", 3)

@@ -18,6 +18,9 @@ import msgspec
 import pydantic
 import pytest
 
+from tests.broker.matrices import diagonal
+from tests.support.slices import sliced
+
 pytest.importorskip("confluent_kafka.schema_registry", reason="confluent-kafka is not installed")
 
 from confluent_kafka.schema_registry import Schema, SchemaRegistryClient
@@ -88,6 +91,7 @@ def record(*fields):
     return {"type": "record", "name": "acme.Order", "fields": fields}
 
 
+@diagonal
 @each_codec
 @pytest.mark.parametrize("library", LIBRARIES)
 def test_generated_models_pass_through_confluents_serializers(bus, kind, library):
@@ -118,6 +122,7 @@ def test_confluent_agrees_on_the_branch_of_a_union(bus):
     assert [each.due for each in bus.values(Avro(reordered))] == [sent.due] * 2
 
 
+@diagonal
 @each_codec
 @pytest.mark.parametrize("libraries", [("dataclasses", "pydantic"), ("pydantic", "msgspec")])
 def test_every_accepted_change_of_a_scalar_reads_the_old_records(bus, kind, libraries):
@@ -374,6 +379,7 @@ def tagged(union):
     return Annotated[union, pydantic.Field(discriminator="kind")]
 
 
+@diagonal
 @each_codec
 @pytest.mark.parametrize(
     ("library", "narrow", "wide", "known", "added"),
@@ -788,7 +794,7 @@ def test_a_hotfix_keeps_a_field_that_was_removed_or_promoted(bus, kind, second):
 
 
 @each_codec
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", range(sliced(ci=1, full=4)))
 def test_generated_releases_rollbacks_and_hotfixes_keep_sending(bus, kind, seed):
     rng, history, sent = random.Random(seed), [], []
     bus.registry.set_compatibility(bus.subject, "BACKWARD_TRANSITIVE" if seed & 2 else "BACKWARD")
@@ -930,6 +936,7 @@ def test_queue_keeps_a_newer_job_for_a_consumer_that_can_read_it(bus, kind, fiel
             assert queue.health().set_aside == set_aside
 
 
+@diagonal
 @each_codec
 @pytest.mark.parametrize(
     ("narrow", "wide", "other", "value"),

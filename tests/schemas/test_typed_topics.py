@@ -6,6 +6,8 @@ import json
 import anyio
 import pytest
 
+from tests.broker.matrices import diagonal
+
 pytest.importorskip("confluent_kafka.schema_registry", reason="confluent-kafka is not installed")
 
 from confluent_kafka.schema_registry import Schema, SchemaReference
@@ -245,6 +247,7 @@ def test_a_forbidden_schema_does_not_skip_its_record(world):
         assert [each.value for each in consumer.poll(timeout=30)] == [1]
 
 
+@diagonal
 @pytest.mark.parametrize("shell_name", ["blocking", "asyncio"])
 @pytest.mark.parametrize("method", ["run", "transform"])
 def test_only_invalid_records_become_dead_letters(world, shell_name, method):

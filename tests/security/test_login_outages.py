@@ -35,6 +35,7 @@ from streambus_migrate.errors import SourceLoginError
 from streambus_migrate.source.access import read_security_config
 from streambus_migrate.source.cluster import KafkaCluster
 from tests.broker.conftest import config_for
+from tests.broker.matrices import diagonal
 from tests.broker.secured import Certificates
 from tests.broker.security.test_logins import World
 from tests.client.both import maybe_await, run_on
@@ -133,6 +134,7 @@ def test_submitted_record_expires_with_the_refusal(world, user):
         wait_until(lambda: isinstance(outcome(), NotAllowedError), timeout_s=WAIT_S)
 
 
+@diagonal
 @pytest.mark.parametrize("shell", SHELLS)
 @pytest.mark.parametrize("kind", ["Consumer", "QueueConsumer", "transform"])
 def test_worker_waits_for_its_new_password(world, user, kind, shell):
@@ -179,6 +181,7 @@ def test_worker_waits_for_its_new_password(world, user, kind, shell):
         running.result()
 
 
+@diagonal
 @pytest.mark.parametrize("shell", SHELLS)
 @pytest.mark.parametrize(
     ("kind", "is_same_login"),

@@ -16,6 +16,7 @@ from streambus_protocol.kafka import KafkaErrorCode, encode_record_batch
 from streambus_protocol.kafka.messages import fetch, share_fetch
 from tests.broker.collector import running_collector
 from tests.broker.fetch_template import FetchTemplate
+from tests.broker.matrices import diagonal
 from tests.security.secured_site import running_site
 from tests.support.waiting import wait_until
 
@@ -237,6 +238,7 @@ REVOCATIONS = {
 }
 
 
+@diagonal
 @pytest.mark.parametrize("revocation", REVOCATIONS)
 @pytest.mark.parametrize("cache", CACHES)
 def test_revocation_ends_a_cached_permission(site, cache, revocation):

@@ -14,6 +14,7 @@ from streambus_broker.embedded import EmbeddedBroker
 from streambus_client import Admin, TopicPartition
 from streambus_client.errors import BrokerError
 from tests.migrate.test_switch_checks import member as kafka_member
+from tests.support.slices import sliced
 from tests.support.waiting import wait_until
 from tests.switching.ledger import Ledger
 from tests.switching.routes import Links, Migration, Site
@@ -187,12 +188,13 @@ def repeated_switch(route, ledger):
 
 EXACT = set()
 THERE, BOTH_WAYS = ("there",), ("there", "back")
+BOTH_IN_GATE = sliced(ci=THERE, full=BOTH_WAYS)
 SCENARIOS = [
     (group_behind_and_group_at_the_end, EXACT, BOTH_WAYS),
     (group_ahead_after_a_trial_read, {"skipped"}, THERE),
-    (group_rewinds_in_the_source, EXACT, BOTH_WAYS),
+    (group_rewinds_in_the_source, EXACT, BOTH_IN_GATE),
     (group_rewinds_after_the_switch, EXACT, THERE),
-    (group_with_a_member, EXACT, BOTH_WAYS),
+    (group_with_a_member, EXACT, BOTH_IN_GATE),
     (member_that_has_committed_nothing, EXACT, THERE),
     (late_commit_after_the_switch, {"repeated"}, BOTH_WAYS),
     (group_of_two_teams, EXACT, THERE),
@@ -203,7 +205,7 @@ SCENARIOS = [
     (added_partition, EXACT, THERE),
     (recreated_topic, EXACT, THERE),
     (compacted_and_transactional_topic, EXACT, THERE),
-    (repeated_switch, EXACT, BOTH_WAYS),
+    (repeated_switch, EXACT, BOTH_IN_GATE),
 ]
 
 

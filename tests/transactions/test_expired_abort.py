@@ -17,6 +17,7 @@ from streambus_client import AsyncAdmin, AsyncProducer
 from streambus_client._producer import transactions as _transactions
 from streambus_client.errors import TransactionAbortedError
 from tests.cluster.calm import ScriptedCluster
+from tests.support.slices import full_only
 
 
 @pytest.mark.parametrize(
@@ -26,7 +27,7 @@ from tests.cluster.calm import ScriptedCluster
         ("for weeks", 1),
         ("for weeks, suspended", 1),
         ("unnoticed", 0),
-        ("unnoticed", 1),
+        pytest.param("unnoticed", 1, marks=full_only),
     ],
 )
 def test_a_transaction_that_has_paused_is_not_committed(

@@ -17,6 +17,7 @@ from streambus_broker.coordinators.entries import (
 from streambus_broker.coordinators.txn import state as transactions
 from streambus_broker.errors import RefusedError
 from streambus_protocol import COORDINATION_TOPIC
+from tests.support.slices import full_only
 from tests.transactions.test_stale_metadata import (
     FULL,
     MOVED,
@@ -79,7 +80,7 @@ def test_the_rest_of_a_lost_transaction_cannot_commit(producer):
         transactions.add_to_transaction(known, ID, 0, [OTHER], "", 6, reused=producer is not None)
 
 
-@pytest.mark.parametrize("commits", [True, False])
+@pytest.mark.parametrize("commits", [True, pytest.param(False, marks=full_only)])
 def test_a_marker_lost_in_an_unclean_election_is_written_again(commits):
     async def script(scene):
         cluster, hosts = scene.cluster, scene.cluster.hosts

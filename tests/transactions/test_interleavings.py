@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from streambus_broker.coordinators.entries import State
+from tests.support.slices import sliced
 from tests.transactions.world import World
 
 if TYPE_CHECKING:
@@ -56,7 +57,7 @@ def test_no_order_of_events_breaks_a_transaction() -> None:
     assert count > 500
 
 
-@pytest.mark.parametrize("first", range(0, 1000, 250))
+@pytest.mark.parametrize("first", sliced(ci=[0], full=range(0, 1000, 250)))
 def test_long_runs(first: int) -> None:
     outcomes = [
         state for seed in range(first, first + 250) for state in random_run(seed).answered.values()

@@ -9,9 +9,10 @@ from streambus_broker.log.producer_snapshots import store_mark
 from streambus_broker.network.steps import run_to_completion
 from streambus_broker.testing import SimulatedCluster
 from streambus_client import AsyncAdmin, AsyncProducer, TopicPartition
+from tests.support.slices import full_only
 
 
-@pytest.mark.parametrize("restart", [False, True])
+@pytest.mark.parametrize("restart", [pytest.param(False, marks=full_only), True])
 def test_clients_and_metrics_count_only_records(restart):
     cluster = SimulatedCluster(1)
     partitions = [TopicPartition("t", number) for number in range(3)]  # two are remote

@@ -22,6 +22,7 @@ from streambus_protocol import (
 from streambus_protocol.kafka.messages import add_partitions_to_txn, produce
 from streambus_protocol.kafka.messages.end_txn import EndTxnRequest
 from streambus_protocol.kafka.messages.init_producer_id import InitProducerIdRequest
+from tests.broker.matrices import diagonal
 from tests.cluster.hosts import PORT
 from tests.support.late import carries
 
@@ -102,6 +103,7 @@ async def arranged(cluster, *writers):
         yield admin
 
 
+@diagonal
 @pytest.mark.parametrize("commit", [False, True])
 @pytest.mark.parametrize("change", ["none", "leader", "coordinator", "restart"])
 def test_late_marker_leaves_the_next_transaction_alone(change, commit):

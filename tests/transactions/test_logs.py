@@ -22,6 +22,7 @@ from streambus_storage import LSMTree, Options
 from streambus_storage.testing import SimulatedClock, SimulatedFileSystem, SimulatedScheduler
 from tests.cluster.mutant_injection import injected
 from tests.support.seeded_bugs import Mutant
+from tests.support.slices import sliced
 
 STEPS = 120
 SEEDS_MAX = 40
@@ -161,7 +162,7 @@ def run(seed: int) -> int:
     return history.watermark - len(expected[1])
 
 
-@pytest.mark.parametrize("first", range(0, 20, 10))
+@pytest.mark.parametrize("first", sliced(ci=[0], full=range(0, 20, 10)))
 def test_transaction_state_matches_a_full_log_scan(first: int) -> None:
     assert sum(run(seed) for seed in range(first, first + 10)) > 100
 

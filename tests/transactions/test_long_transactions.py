@@ -5,10 +5,11 @@ import asyncio
 import pytest
 
 from streambus_broker.testing import SimulatedCluster
+from tests.support.slices import full_only
 from tests.transactions.test_late_markers import Writer, arranged, place
 
 
-@pytest.mark.parametrize("is_busy", [False, True])
+@pytest.mark.parametrize("is_busy", [pytest.param(False, marks=full_only), True])
 def test_health_stays_green_until_the_commit(is_busy):
     cluster = SimulatedCluster(1, transaction_timeout_ms=2_000)
     writer = Writer(cluster, "t")

@@ -14,6 +14,7 @@ from streambus_broker.demo.cluster import ClusterProcesses, local_addresses
 from streambus_client import Admin, Consumer, Producer
 from streambus_client.errors import ClientError
 from streambus_protocol import COORDINATION_TOPIC, coordination_partition
+from tests.support.slices import full_only
 from tests.support.waiting import wait_until
 
 if TYPE_CHECKING:
@@ -46,6 +47,7 @@ def log_lines(count: int, first: int) -> list[bytes]:
     ]  # fmt: skip
 
 
+@full_only  # CI kills workers and coordinators in the simulator
 def test_each_line_has_one_result_though_workers_and_a_coordinator_die(tmp_path: Path) -> None:
     cluster = ClusterProcesses(str(tmp_path), local_addresses(3), "lines")
     sent: list[bytes] = []

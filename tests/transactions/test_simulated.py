@@ -8,6 +8,7 @@ from streambus_broker.coordinators import shard
 from tests.cluster.mutant_injection import injected
 from tests.support.history import CheckFailedError
 from tests.support.seeded_bugs import Mutant
+from tests.support.slices import full_only, sliced
 from tests.transactions.scenario import CopyScenario
 
 MUTANT = Mutant(
@@ -27,11 +28,12 @@ def _short_logs(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_each_record_is_copied_once_and_in_order() -> None:
-    outcomes = [CopyScenario(seed, 5.0).run() for seed in range(2)]
+    outcomes = [CopyScenario(seed, 5.0).run() for seed in range(sliced(ci=1, full=2))]
     assert sum(outcome.work["committed copies"] for outcome in outcomes) > 50
     assert sum(outcome.work["transfers"] for outcome in outcomes) > 10
 
 
+@full_only
 def test_a_seed_repeats_exactly() -> None:
     assert CopyScenario(5, 2.0).run() == CopyScenario(5, 2.0).run()
 

@@ -11,6 +11,7 @@ from streambus_broker.coordinators.entries import State
 from streambus_client import AsyncAdmin, AsyncConsumer, AsyncProducer, Retry
 from streambus_protocol import COORDINATION_TOPIC, coordination_partition
 from tests.cluster.calm import ScriptedCluster, fault_free_shape
+from tests.support.slices import sliced
 from tests.upgrades.releases import two_releases
 
 PADDING = b" " * 200  # fills a batch, which is then sent before the commit
@@ -171,7 +172,7 @@ def test_a_paused_worker_is_fenced_and_protected_again_after_rejoining():
     pipeline.play(script)
 
 
-@pytest.mark.parametrize("seed", range(2))
+@pytest.mark.parametrize("seed", range(sliced(ci=1, full=2)))
 def test_kills_at_random_moments_block_lose_and_repeat_nothing(seed):
     pipeline = Pipeline(seed, count=80)
 

@@ -34,6 +34,7 @@ def test_kills_leave_no_gap(tmp_path: Path) -> None:
             while time.monotonic() < ends_s:
                 producer.submit_many("t", [rng.randbytes(1_000)] * 500)
                 producer.flush()
+                time.sleep(sized(ci=0.2, drill=0))  # limits the volume
         process.end(signal.SIGKILL)
     with EmbeddedBroker(config_for(data)) as old:
         saved(old)

@@ -24,6 +24,7 @@ from streambus_broker.controller.records import PartitionRecord, TopicRecord
 from streambus_broker.controller.state import ClusterState
 from streambus_broker.testing import SimulatedBucket
 from streambus_protocol import EpochStart, PartitionEnds, SavedObject, SavedPiece
+from tests.support.slices import sliced
 
 Records = dict[int, int]
 """Offset → the leader epoch that wrote it."""
@@ -170,6 +171,9 @@ class Model:
 
 
 @pytest.mark.parametrize("is_tiered", [False, True])
-@pytest.mark.parametrize(("seed", "backlog"), [*((n, 0) for n in range(5)), (0, 200), (1, 200)])
+@pytest.mark.parametrize(
+    ("seed", "backlog"),
+    sliced(ci=[(0, 0), (0, 200)], full=[*((n, 0) for n in range(5)), (0, 200), (1, 200)]),
+)
 def test_each_retained_restore_point_restores_its_records(seed, backlog, is_tiered):
     asyncio.run(Model(seed, is_tiered=is_tiered, backlog=backlog).run())

@@ -12,13 +12,16 @@ from streambus_client import Admin, Producer
 from tests.broker.conftest import config_for
 from tests.support.backups import batches, ran, saved
 from tests.support.command_line import streambus
+from tests.support.slices import full_only
 from tests.support.waiting import wait_until
 
 if TYPE_CHECKING:
     from pathlib import Path
 
 
-@pytest.mark.parametrize("restarted", [False, True], ids=["running", "restarted"])
+@pytest.mark.parametrize(
+    "restarted", [False, pytest.param(True, marks=full_only)], ids=["running", "restarted"]
+)
 def test_backup_resumes_after_remount(tmp_path: Path, restarted: bool) -> None:
     folder, away = tmp_path / "backup", tmp_path / "away"
     folder.mkdir()

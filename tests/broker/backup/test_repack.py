@@ -48,6 +48,7 @@ from streambus_protocol import (
     read_batch_header,
     stamp_batch,
 )
+from tests.support.slices import sliced
 
 KEPT, EXPIRING, DELETED, TRUNCATED, TABLE = range(1, 6)
 HORIZON, STEPS = 2 * STANDING_EVERY, 3 * STANDING_EVERY
@@ -187,7 +188,7 @@ async def values(place, plan):
     return found
 
 
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", range(sliced(ci=1, full=4)))
 def test_obsolete_records_go_despite_failures_and_a_second_controller(written, seed):
     objects, random = dict(written), Random(seed)
     place, failing = repository(objects), repository(objects, seed)

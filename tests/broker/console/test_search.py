@@ -36,6 +36,7 @@ from streambus_protocol import (
 from tests.broker.conftest import config_for
 from tests.broker.console.conftest import ConsoleClient
 from tests.support.counting import Work
+from tests.support.slices import sliced
 from tests.support.waiting import wait_until
 
 if TYPE_CHECKING:
@@ -104,7 +105,7 @@ class Topic:
         raise AssertionError("the pages do not end")
 
 
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", range(sliced(ci=1, full=4)))
 def test_all_pages_together_have_each_record_once_and_in_order(tmp_path: Path, seed: int) -> None:
     async def run() -> None:
         random = Random(seed)

@@ -14,6 +14,7 @@ from streambus_protocol.kafka.messages import api_versions
 from tests.protocol.kafka.random_messages import random_message
 from tests.support.kafka_client import KafkaClient
 from tests.support.seeds import chosen_seed
+from tests.support.slices import sliced
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -55,7 +56,7 @@ def test_nonsensical_requests_get_a_response(running: EmbeddedBroker) -> None:
     rng = random.Random(seed)
     with connect(running) as client:
         client.create("a")
-        for _ in range(40):
+        for _ in range(sliced(ci=10, full=40)):
             for key in SUPPORTED_APIS:
                 request, version = senseless(rng, key)
                 assert type(client.ask(request, version)) is kafka.APIS[key].response

@@ -9,6 +9,7 @@ from streambus_client import AsyncAdmin
 from streambus_protocol import ProducerStamp, kafka
 from streambus_protocol.kafka import KafkaErrorCode as Code
 from streambus_protocol.kafka.messages import produce
+from tests.broker.matrices import diagonal
 from tests.remote.reading import kafka_connection, leader
 from tests.remote.support import brokers, until
 from tests.support.barrier import simulated_metadata_barrier
@@ -24,6 +25,7 @@ async def send(broker, sequence):
     return response.responses[0].partition_responses[0].error_code
 
 
+@diagonal
 @pytest.mark.parametrize("first", [0, 2])
 @pytest.mark.parametrize("code", [Code.NOT_ENOUGH_REPLICAS, Code.NOT_LEADER_OR_FOLLOWER])
 def test_only_a_lasting_gap_is_out_of_order(code, first):

@@ -23,6 +23,7 @@ from streambus_client import (
     Retry,
     Topic,
 )
+from tests.broker.matrices import diagonal
 
 PAST, FUTURE = (dt.datetime(year, 1, 1, tzinfo=dt.UTC) for year in (2001, 2099))
 libraries = pytest.mark.parametrize("mock", [freezegun.freeze_time, time_machine.travel])
@@ -39,6 +40,7 @@ async def send_and_poll(address):
         assert await consumer.poll(timeout=0.01) == []
 
 
+@diagonal
 @libraries
 @moments
 @pytest.mark.parametrize("tick", [False, True])

@@ -14,6 +14,7 @@ import pytest
 from streambus_broker.demo.run import run_demo
 from streambus_protocol import FetchPartition, FetchRequest
 from tests.broker.raw import RawClient
+from tests.support.slices import full_only
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -38,7 +39,7 @@ class Process:
         return self.popen.returncode, errors
 
 
-@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
+@pytest.mark.parametrize("number", [signal.SIGTERM, pytest.param(signal.SIGINT, marks=full_only)])
 def test_shutdown_signal_completes_accepted_requests(tmp_path: Path, number: int) -> None:
     process = Process(tmp_path)
     assert process.first_line.startswith("listening on 127.0.0.1:")

@@ -31,6 +31,7 @@ from streambus_protocol import (
 from streambus_storage import LSMTree, Options
 from streambus_storage.testing import SimulatedClock, SimulatedFileSystem, SimulatedScheduler
 from tests.cluster.batches import append_as_follower, header_of
+from tests.support.slices import sliced
 
 Rows = dict[int, tuple[bytes | None, bytes | None]]
 
@@ -194,7 +195,7 @@ def knows_producers(disk: Disk, leader: Leader) -> bool:
     )
 
 
-@pytest.mark.parametrize("seed", range(16))
+@pytest.mark.parametrize("seed", range(sliced(ci=4, full=16)))
 def test_replicas_that_clean_at_different_times_end_up_equal(seed: int) -> None:
     random = Random(seed)
     leader = Leader(random)
@@ -281,7 +282,7 @@ def test_a_rebuilt_leader_resets_a_follower_that_missed_a_removed_tombstone(
     assert absent.rows() == {2: (b"kept", b"new")}
 
 
-@pytest.mark.parametrize("seed", range(5))
+@pytest.mark.parametrize("seed", range(sliced(ci=1, full=5)))
 def test_size_retention_uses_compacted_size(seed: int) -> None:
     random = Random(seed)
     leader = Leader(random)

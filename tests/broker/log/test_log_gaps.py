@@ -19,6 +19,7 @@ from streambus_protocol.errors import CorruptBatchError
 from streambus_storage import LSMTree, Options
 from streambus_storage.testing import SimulatedClock, SimulatedFileSystem, SimulatedScheduler
 from tests.cluster.batches import append_as_follower, batch_of, header_of
+from tests.support.slices import sliced
 
 STEPS = 200
 
@@ -203,7 +204,7 @@ class Run:
             assert self.replica.producers.check(following) is None
 
 
-@pytest.mark.parametrize("seed", range(8))
+@pytest.mark.parametrize("seed", range(sliced(ci=2, full=8)))
 def test_log_with_gaps_matches_a_list_model(seed: int) -> None:
     run = Run(seed)
     steps = (run.append,) * 12 + (run.commit,) * 6 + (run.truncate, run.expire, run.reopen)

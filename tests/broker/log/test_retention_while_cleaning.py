@@ -13,6 +13,7 @@ from streambus_broker.log.store import removals
 from streambus_broker.network.steps import run_to_completion
 from streambus_protocol import encode_batch, read_batch_header
 from tests.broker.log.test_compaction import Disk, Leader
+from tests.support.slices import sliced
 
 KEYS = [b"%03d" % number for number in range(400)]
 BATCH_BYTES = len(encode_batch([bytes(100)], KEYS[:1], base_timestamp_ms=5))
@@ -95,7 +96,7 @@ def assert_exact(disk):
     assert not list(store.headers(log, 0, log.local_start_offset)), "batches below the start"
 
 
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.parametrize("seed", range(sliced(ci=2, full=6)))
 def test_size_is_exact_after_every_step_deletion_and_power_cut(seed):
     random = Random(seed)
     leader = Leader(random)

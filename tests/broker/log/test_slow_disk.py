@@ -20,6 +20,7 @@ import streambus_protocol as p
 from streambus_broker import embedded
 from streambus_client import Admin, Importer, TopicPartition
 from streambus_protocol.kafka.messages import delete_records, fetch
+from tests.broker.matrices import diagonal
 from tests.broker.raw import RawClient
 from tests.cluster.conftest import running_cluster
 from tests.support.kafka_client import KafkaClient
@@ -155,6 +156,7 @@ SHAPES = pytest.mark.parametrize(
 )
 
 
+@diagonal
 @SHAPES
 @pytest.mark.parametrize("route", ROUTES)
 def test_a_replay_gets_every_record(running, route, topic, partitions, count):

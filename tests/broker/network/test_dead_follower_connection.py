@@ -16,6 +16,7 @@ import pytest
 
 from streambus_client import AsyncAdmin, AsyncProducer
 from tests.cluster.calm import ScriptedCluster
+from tests.support.slices import sliced
 
 
 async def send(producer: AsyncProducer, partition: int) -> None:
@@ -23,7 +24,7 @@ async def send(producer: AsyncProducer, partition: int) -> None:
         await producer.send("t", b"full", partition=partition)
 
 
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", range(sliced(ci=1, full=4)))
 def test_full_follower_with_dead_connections_catches_up_once_space_is_freed(seed: int) -> None:
     cluster = ScriptedCluster(seed)
     bootstrap, loop = cluster.hosts.bootstrap, cluster.simulation.loop

@@ -12,9 +12,10 @@ import pytest
 
 from tests.cluster.calm import ScriptedCluster
 from tests.cluster.hosts import PORT
+from tests.support.slices import sliced
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", range(sliced(ci=1, full=3)))
 def test_broker_recovers_from_dead_connection_within_seconds(seed: int) -> None:
     cluster = ScriptedCluster(seed)
 

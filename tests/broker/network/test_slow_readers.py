@@ -30,6 +30,7 @@ from tests.broker.raw import RawClient
 from tests.support.kafka_client import KafkaClient
 from tests.support.ports import free_ports
 from tests.support.sizes import sized
+from tests.support.slices import full_only
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
@@ -130,7 +131,7 @@ def downloads(site):
 @pytest.mark.parametrize(
     ("ask", "tls", "has_backlog"),
     [
-        (native, False, False),
+        pytest.param(native, False, False, marks=full_only),
         (native, True, True),
         (kafka, False, True),
         (events, False, False),

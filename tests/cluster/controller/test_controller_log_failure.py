@@ -13,12 +13,13 @@ import pytest
 
 from streambus_storage import TreeFailedError
 from tests.cluster.calm import ScriptedCluster
+from tests.support.slices import sliced
 
 if TYPE_CHECKING:
     from streambus_broker.partitions.node import Node
 
 
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.parametrize("seed", range(sliced(ci=2, full=6)))
 def test_lease_expires_before_the_session_end_is_visible(seed: int) -> None:
     cluster = ScriptedCluster(seed)
 

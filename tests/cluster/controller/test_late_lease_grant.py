@@ -11,12 +11,14 @@ import asyncio
 import pytest
 
 from streambus_broker.controller.lease import DRIFT
+from tests.broker.matrices import diagonal
 from tests.cluster.calm import ScriptedCluster
 
 _LATE_S = 0.2  # a quarter of the broker timeout
 _WATCHED_S = 0.5
 
 
+@diagonal
 @pytest.mark.parametrize("seed", range(1, 5))
 @pytest.mark.parametrize("late_s", [0.0, _LATE_S], ids=["granted before", "granted after"])
 def test_lease_from_another_controller_no_longer_counts(seed: int, late_s: float) -> None:

@@ -14,6 +14,7 @@ from tests.cluster.background_load import TOPIC, Loads
 from tests.releases.archive import installed_from, prefix_of, shared_prefix
 from tests.repository.conftest import ROOT
 from tests.support.command_line import streambus
+from tests.support.slices import full_only, sliced
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -29,7 +30,9 @@ def new(tmp_path_factory: pytest.TempPathFactory) -> tuple[str, ...]:
 
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize(
-    ("commit", "level"), [("12d05ce1", 2), ("9ab3e4c0", 8)], ids=["0.2.0", "0.9.0"]
+    ("commit", "level"),
+    [pytest.param("12d05ce1", 2, marks=full_only), ("9ab3e4c0", 8)],
+    ids=["0.2.0", "0.9.0"],
 )
 def test_an_upgrade_and_its_way_back_fail_no_send(
     tmp_path: Path,
@@ -64,7 +67,7 @@ def test_an_upgrade_and_its_way_back_fail_no_send(
         assert status() == (level, [f"1 to {level}"] * 3)
         with Admin(cluster.address) as admin:
             admin.create_topic(TOPIC, partitions=PARTITIONS, replication_factor=3)
-        with Loads(cluster.address, PARTITIONS) as loads:
+        with Loads(cluster.address, PARTITIONS, pause_s=sliced(ci=0.03, full=0.005)) as loads:
             replace_all(new, loads)
             assert status() == (level, [f"1 to {LEVEL_MAX}"] * 3)
             replace_all(earlier, loads)

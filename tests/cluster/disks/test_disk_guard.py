@@ -12,11 +12,13 @@ from streambus_broker.embedded import EmbeddedBroker
 from streambus_broker.partitions.disk_guard import DiskGuard
 from streambus_client import Admin, AsyncAdmin, AsyncConsumer, AsyncProducer, Consumer, Producer
 from streambus_client.errors import ClientError
+from tests.broker.matrices import diagonal
 from tests.cluster.calm import ScriptedCluster, fault_free_shape
 
 MIB = 1 << 20
 
 
+@diagonal
 @pytest.mark.parametrize("brokers", [1, 3])
 @pytest.mark.parametrize("remedy", ["delete", "retention"])
 def test_full_disks_refuse_only_records_until_space_is_freed(brokers, remedy):

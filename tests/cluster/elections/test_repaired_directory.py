@@ -14,13 +14,16 @@ import pytest
 from streambus_client import AsyncAdmin, AsyncConsumer, AsyncProducer
 from streambus_storage import Options, repair
 from tests.cluster.calm import ScriptedCluster, fault_free_shape
+from tests.support.slices import full_only
 
 WEEK_MS = 7 * 24 * 3600 * 1000
 VALUES = [Random(number).randbytes(40_000) for number in range(3)]
 
 
 @pytest.mark.parametrize(
-    ("lost", "is_missing"), [(1, False), (2, False), (2, True)], ids=["gap", "end", "file"]
+    ("lost", "is_missing"),
+    [(1, False), pytest.param(2, False, marks=full_only), (2, True)],
+    ids=["gap", "end", "file"],
 )
 def test_all_brokers_were_down(lost: int, is_missing: bool) -> None:
     """A missing file, as after fsck, leaves nothing that the repair could set aside."""

@@ -13,6 +13,8 @@ import pytest
 from streambus_broker.testing import SimulatedCluster
 from streambus_client import AsyncAdmin, AsyncConsumer, AsyncProducer
 from streambus_storage.testing import SimulatedFileSystem
+from tests.broker.matrices import diagonal
+from tests.support.slices import sliced
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection
@@ -68,6 +70,7 @@ async def start(cluster: SimulatedCluster, brokers: Collection[int]) -> None:
     await cluster.ready()
 
 
+@diagonal
 @pytest.mark.parametrize("replication_factor", [2, 3])
 @pytest.mark.parametrize("all_lose_power", [False, True])
 @pytest.mark.parametrize("seed", range(3))
@@ -130,7 +133,7 @@ def test_a_new_leader_with_an_old_high_watermark_does_not_clear_a_short_log() ->
     cluster.run(program)
 
 
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", range(sliced(ci=1, full=4)))
 def test_a_log_that_lost_a_truncation_does_not_lead_though_it_is_longer(seed: int) -> None:
     """One sound replica stays down: the other one must not yield to the longer log."""
     cluster = SimulatedCluster(seed, leader_balance_ms=1000)

@@ -11,11 +11,20 @@ import pytest
 from streambus_client import AsyncAdmin, AsyncProducer, TopicPartition
 from streambus_client.errors import BrokerError
 from tests.cluster.calm import ScriptedCluster, fault_free_shape
+from tests.support.slices import full_only
 
 CONTROLLER = 2
 
 
-@pytest.mark.parametrize(("longer", "stall_s"), [(CONTROLLER, 0.0), (5, 0.0), (5, 1.9), (5, 10.0)])
+@pytest.mark.parametrize(
+    ("longer", "stall_s"),
+    [
+        (CONTROLLER, 0.0),
+        pytest.param(5, 0.0, marks=full_only),
+        (5, 1.9),
+        pytest.param(5, 10.0, marks=full_only),
+    ],
+)
 def test_the_replica_that_left_last_leads(longer: int, stall_s: float) -> None:
     """If it stalls until it is fenced, the election must fail instead of taking the other one."""
     cluster = ScriptedCluster(3, fault_free_shape(voters=3, joined=3))

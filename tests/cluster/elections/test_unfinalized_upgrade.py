@@ -8,6 +8,7 @@ import pytest
 from streambus_broker.controller.election import NO_LEADER, LogEnd, is_complete
 from streambus_broker.testing import SimulatedCluster
 from streambus_storage.testing import SimulatedFileSystem
+from tests.broker.matrices import diagonal
 from tests.cluster.elections import test_data_loss as data_loss
 from tests.cluster.elections import test_truncated_log as truncated
 from tests.cluster.elections.test_truncated_log import LAST, fill, read_all, start
@@ -40,6 +41,7 @@ def test_a_log_is_complete_if_it_wins_among_enough_logs(other_ends, needed, verd
     assert is_complete(LogEnd(1, 0, 5), others, needed) is verdict
 
 
+@diagonal
 @pytest.mark.parametrize("all_lose_power", [False, True])
 @pytest.mark.parametrize("factor", [2, 3])
 def test_a_truncated_leader_copies_its_records_back(all_lose_power, factor):

@@ -9,6 +9,7 @@ from streambus_broker.controller.commands import CreateTopic
 from streambus_broker.partitions import response_shares
 from streambus_broker.testing import SimulatedCluster
 from streambus_client import AsyncAdmin, AsyncProducer, TopicPartition
+from tests.broker.matrices import diagonal
 
 KB, MB = 1_000, 1_000_000
 
@@ -242,6 +243,7 @@ def test_batches_larger_than_a_response_pass_constant_quiet_traffic():
     site.run(script)
 
 
+@diagonal
 @pytest.mark.parametrize("acks", [1, "all"])
 @pytest.mark.parametrize("cause", ["distance", "slow sync"])
 def test_move_to_the_slowest_replica_finishes_while_writes_never_pause(cause, acks):

@@ -19,6 +19,7 @@ from streambus_protocol import ErrorCode, FetchPartition, FetchRequest
 from tests.broker.raw import RawClient
 from tests.client.both import ClientFactory, maybe_await, run_on
 from tests.support.command_line import streambus
+from tests.support.slices import full_only
 from tests.support.waiting import wait_until
 
 if TYPE_CHECKING:
@@ -132,7 +133,7 @@ def produce(producer: Producer, topic: str, begin: int, end: int) -> None:
         producer.flush()
 
 
-@pytest.mark.parametrize("shell", ["blocking", "asyncio"])
+@pytest.mark.parametrize("shell", [pytest.param("blocking", marks=full_only), "asyncio"])
 def test_a_follower_serves_and_its_death_costs_no_record(shell: str, racked: RackedCluster) -> None:
     topic = f"death-{shell}"
     leader, follower = racked.make_topic(topic)

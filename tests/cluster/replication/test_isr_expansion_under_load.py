@@ -14,9 +14,10 @@ import pytest
 
 from tests.cluster.calm import ScriptedCluster
 from tests.support.clients import ProducerProfile
+from tests.support.slices import sliced
 
 
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", range(sliced(ci=1, full=4)))
 def test_in_sync_replicas_always_have_all_committed_records(seed: int) -> None:
     cluster = ScriptedCluster(seed)
     joined = 0

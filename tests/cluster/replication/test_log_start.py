@@ -13,6 +13,7 @@ from streambus_broker.testing.cluster import PORT
 from streambus_client import AsyncAdmin
 from streambus_protocol import ApiKey, ErrorCode, FetchPartition, FetchRequest, FetchResponse
 from streambus_storage.testing import SimulatedFileSystem
+from tests.broker.matrices import diagonal
 from tests.cluster.mutant_injection import injected
 from tests.cluster.replication.test_backpressure import LAG_S, simulate
 from tests.cluster.replication.test_exchange import commit
@@ -88,6 +89,7 @@ def test_member_leaves_if_it_lacks_a_start_for_long_but_not_if_it_trails_a_movin
         assert leader.desired_isr(second, ALL) == (None if second <= 11 else (1, 2))
 
 
+@diagonal
 @pytest.mark.parametrize("cause", ["operator", "retention"])
 @pytest.mark.parametrize("is_wiped", [False, True])
 def test_returning_follower_has_synced_the_start_when_it_is_in_sync(cause, is_wiped):
@@ -238,6 +240,7 @@ def expire_at_the_leader(flood):
     return log
 
 
+@diagonal
 @pytest.mark.parametrize("fail_over", [shut_down_leader, move_to_follower])
 @pytest.mark.parametrize("is_tiered", [False, True])
 def test_clean_failover_just_after_retention_keeps_the_start(fail_over, is_tiered):

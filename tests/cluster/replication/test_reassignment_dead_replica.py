@@ -9,6 +9,7 @@ import pytest
 from streambus_broker.controller import commands as c
 from streambus_client import AsyncAdmin, AsyncProducer, TopicPartition
 from streambus_protocol import ErrorCode
+from tests.broker.matrices import diagonal
 from tests.cluster.calm import ScriptedCluster, fault_free_shape
 from tests.support.cluster_state import (
     apply,
@@ -23,6 +24,7 @@ from tests.support.cluster_state import (
 DEAD = 4
 
 
+@diagonal
 @pytest.mark.parametrize("power_loss", [False, True])
 @pytest.mark.parametrize("factor", [1, 2, None])
 def test_a_broker_dies_just_before(factor: int | None, power_loss: bool) -> None:

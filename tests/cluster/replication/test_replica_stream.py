@@ -13,6 +13,7 @@ from streambus_client import AsyncAdmin, AsyncProducer
 from tests.cluster.calm import ScriptedCluster, fault_free_shape
 from tests.cluster.invariants import SENT_WHAT_DOES_NOT_FIT
 from tests.support.clients import TOPIC
+from tests.support.slices import sliced
 
 if TYPE_CHECKING:
     from tests.cluster.hosts import Host
@@ -20,7 +21,7 @@ if TYPE_CHECKING:
 SENT = 200
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", range(sliced(ci=1, full=3)))
 def test_in_flight_batches_are_not_resent(seed: int) -> None:
     # Two partitions of each leader: a request for one finds that the other has grown, too, since
     # its last records were sent.

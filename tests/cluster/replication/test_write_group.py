@@ -25,6 +25,7 @@ from streambus_protocol import (
     encode_frame,
     encode_message,
 )
+from tests.broker.matrices import diagonal
 
 PRODUCERS, PARTITIONS = 40, 6
 
@@ -104,6 +105,7 @@ async def start(cluster):
     return node, [Client(node) for _ in range(PRODUCERS)]
 
 
+@diagonal
 @pytest.mark.parametrize("width", [2, 5])
 @pytest.mark.parametrize("seed", range(3))
 def test_each_acknowledged_batch_is_stored_once_and_survives_a_power_loss(seed, width):
@@ -260,6 +262,7 @@ def test_a_refused_isr_change_commits_nothing_after_the_leadership_has_ended():
     cluster.run(program)
 
 
+@diagonal
 @pytest.mark.parametrize("order", [1, -1])
 @pytest.mark.parametrize(
     ("isolated_s", "timeout_ms", "code"),

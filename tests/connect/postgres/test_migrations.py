@@ -14,6 +14,7 @@ from tests.connect import commands
 from tests.connect.conftest import Database
 from tests.connect.pipeline import take_offline
 from tests.connect.postgres import samples
+from tests.support.slices import full_only
 
 _COLUMNS = """
     select attname, regexp_replace(format_type(atttypid, atttypmod), '^copy.', ''), attnotnull,
@@ -68,7 +69,7 @@ def wait_for_states(copies, *states):
     copies.running["copy"].wait(lambda: sorted(copies.states("copy")) == sorted(states))
 
 
-@pytest.mark.parametrize("stopped", [None, "copy"])
+@pytest.mark.parametrize("stopped", [pytest.param(None, marks=full_only), "copy"])
 def test_copy_follows_each_kind_of_migration_despite_crashes(followed, stopped):
     followed.sql("create type mood as enum ('sad'); create table empty (id uuid primary key)")
     for name in (*MIGRATIONS, "old", "gone"):

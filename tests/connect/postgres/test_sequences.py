@@ -18,9 +18,12 @@ from streambus_connect._failure_points import intercepted
 from streambus_connect.errors import OutageError
 from tests.connect.commands import wait_for
 from tests.connect.postgres.driver import LARGE
+from tests.support.slices import sliced
 from tests.support.waiting import wait_until
 
-SEEDS = range(*map(int, os.environ.get("STREAMBUS_TEST_SEQUENCES", "0:2").split(":")))
+SEEDS = range(
+    *map(int, os.environ.get("STREAMBUS_TEST_SEQUENCES", sliced(ci="0:1", full="0:2")).split(":"))
+)
 COLUMNS = "id int not null, u int, v text, n int, m public.mood default 'sad', big text"
 TABLES = {
     "keyed": f"create table keyed ({COLUMNS}, primary key (id), unique (u))",

@@ -19,6 +19,7 @@ from tests.broker.secured import Certificates
 from tests.connect.commands import connect, paste, rows
 from tests.connect.endpoint import Endpoint
 from tests.connect.pipeline import Pipeline
+from tests.support.slices import full_only
 from tests.support.teams import log_in
 from tests.support.waiting import wait_until
 
@@ -199,7 +200,7 @@ def test_reset_moves_nothing_while_one_of_the_topics_is_hidden(pipeline, copies)
     assert {each["topic"] for each in rows(pipeline, *reset, "--topic", TOPIC)} == {TOPIC}
 
 
-@pytest.mark.parametrize("kind", ["files", "http"])
+@pytest.mark.parametrize("kind", [pytest.param("files", marks=full_only), "http"])
 def test_commands_cover_a_whole_pattern_or_say_that_they_do_not(pipeline, kind):
     def reset(*words, code=0):
         return connect(pipeline, "reset", file, "out", "--to=earliest", "-y", *words, code=code)
@@ -289,7 +290,7 @@ def test_marker_in_one_private_topic_does_not_rule_out_a_source_in_the_other(pip
     assert len(copies.rows("copy", "t")) == 3
 
 
-@pytest.mark.parametrize("has_second_source", [False, True])
+@pytest.mark.parametrize("has_second_source", [pytest.param(False, marks=full_only), True])
 def test_snapshot_removes_no_row_until_the_sink_has_read_both_private_topics(
     pipeline, copies, has_second_source
 ):
@@ -318,7 +319,7 @@ def test_snapshot_removes_no_row_until_the_sink_has_read_both_private_topics(
         sink.wait(lambda: copies.sql("select id from copy.t") == [(3,)])
 
 
-@pytest.mark.parametrize("is_restarted", [False, True])
+@pytest.mark.parametrize("is_restarted", [False, pytest.param(True, marks=full_only)])
 def test_sink_that_loses_the_grant_on_its_markers_waits_for_it(pipeline, copies, is_restarted):
     pipeline.follow_check(copies, code=8)
     copies.settle("t")

@@ -22,6 +22,7 @@ from tests.connect.pipeline import take_offline
 from tests.connect.postgres import samples
 from tests.connect.postgres.driver import LARGE, TABLE
 from tests.support import command_line
+from tests.support.slices import full_only
 from tests.support.waiting import wait_until
 
 FILL = "insert into t select n, 'v' || n from generate_series(1, 20) n"
@@ -105,7 +106,11 @@ def test_verify_names_differences_and_repairs_only_its_own_rows(copies):
 
 
 @pytest.mark.parametrize(
-    "encodings", [{}, {"value_schemas": True, "decimals": "precise", "times": "adaptive"}]
+    "encodings",
+    [
+        pytest.param({}, marks=full_only),
+        {"value_schemas": True, "decimals": "precise", "times": "adaptive"},
+    ],
 )
 def test_verify_accepts_types_collations_and_transforms(copies, encodings, monkeypatch):
     values = [*samples.COMMON, *[("int4", "1")] * 60]

@@ -7,6 +7,8 @@ from random import Random
 import psycopg
 import pytest
 
+from tests.support.slices import full_only
+
 TEXTS = ["", " ", "NULL", "a\"b\\c,{d};\n\t'é😀", "null"]
 FLOATS = ["0", "-0", "NaN", "Infinity", "-Infinity", "0.1", "1e-45", "3.4028235e38", "16777216"]
 DAYS = ["2024-02-29", "0001-01-01", "0001-12-31 BC", "4713-01-01 BC", "10000-01-01", "-infinity"]
@@ -138,7 +140,7 @@ def test_every_type_arrives_equal_or_is_refused(pipeline, database, encoding):
     assert set(labels) - {labels[n] for n, _ in rows} == refused
 
 
-@pytest.mark.parametrize("has_key", [True, False])
+@pytest.mark.parametrize("has_key", [True, pytest.param(False, marks=full_only)])
 def test_every_type_survives_updates_and_deletes(pipeline, database, has_key):
     with psycopg.connect(database.url) as connection:
         labels = fill(connection)

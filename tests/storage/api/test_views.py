@@ -17,6 +17,7 @@ from streambus_storage import (
 )
 from streambus_storage.testing import SimulatedWorld
 from tests.storage.scenarios.disk import contents, new_world, open_tree, record_cuts
+from tests.support.slices import full_only
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -29,7 +30,16 @@ def tree(tmp_path: Path) -> Iterator[LSMTree]:
         yield tree
 
 
-@pytest.mark.parametrize("prefix", [b"p", b"\xff", b"a\xff\xff", b"", b"x" * 1_000])
+@pytest.mark.parametrize(
+    "prefix",
+    [
+        b"p",
+        pytest.param(b"\xff", marks=full_only),
+        b"a\xff\xff",
+        pytest.param(b"", marks=full_only),
+        pytest.param(b"x" * 1_000, marks=full_only),
+    ],
+)
 def test_view_behaves_like_separate_tree(tree: LSMTree, tmp_path: Path, prefix: bytes) -> None:
     """The same random calls, on a view and on a tree; neighbours of the prefix stay as they are."""
     around = {} if not prefix else {prefix[:-1]: b"before", b"\xff" * 2_000: b"after"}

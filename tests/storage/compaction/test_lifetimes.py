@@ -15,6 +15,7 @@ from tests.storage.compaction.test_tiered import (
     wait,
 )
 from tests.storage.scenarios.disk import after_power_cut, new_world
+from tests.support.slices import sliced
 
 TABLE = TIERED["table_bytes"]
 COMPACTED = Lifetime("compacted", is_compacted=True)
@@ -197,7 +198,7 @@ def test_repeated_starts_without_lifetimes_never_stop_writes():
             assert tree.stats().level0_depth < 6
 
 
-@pytest.mark.parametrize("seed", range(2))
+@pytest.mark.parametrize("seed", range(sliced(ci=1, full=2)))
 def test_nothing_comes_back_after_changes_of_class_and_power_cuts_during_merges(seed):
     world, draw, model, cuts = new_world(seed), random.Random(seed), {}, []
     classes = [COMPACTED] * 6 + [Lifetime(str(n), is_short=n < 2) for n in range(12)]

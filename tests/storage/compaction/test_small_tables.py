@@ -7,9 +7,11 @@ import pytest
 from streambus_storage import LSMTree, Options
 from streambus_storage._read.read_budget import READS_MIN
 from streambus_storage.testing import SimulatedWorld, random_source
+from tests.broker.matrices import diagonal
 from tests.storage.model import Delete, DeleteRange, Model, Put, apply_to_tree
 from tests.storage.option_sets import first_byte
 from tests.storage.scenarios.disk import contents, new_world, open_tree, record_cuts, tables
+from tests.support.slices import full_only
 
 LARGE = {"table_bytes": 1 << 26, "block_bytes": 4096, "level1_bytes": 1 << 28}
 STYLES = {
@@ -35,6 +37,7 @@ def load_base(tree):
     tree.ingest((b"%c0%04d" % (name, n), bytes(3000)) for name in b"ay" for n in range(200))
 
 
+@diagonal
 @pytest.mark.parametrize("keys", KEYS)
 @pytest.mark.parametrize("style", STYLES)
 def test_short_sessions_leave_few_files_and_copy_little(style, keys):
@@ -186,6 +189,7 @@ def test_flush_that_runs_during_a_join_stays_newer(tmp_path):
         assert tree.get(b"a9000003") == b"new"
 
 
+@diagonal
 @pytest.mark.parametrize("keys", ["ascending", "inside a table"])
 @pytest.mark.parametrize("style", ["leveled", "tiered"])
 def test_power_cut_during_a_join_on_close_loses_nothing(style, keys):
@@ -248,7 +252,7 @@ def test_level_0_is_merged_once_scans_have_paid_for_it(style, scans, merges):
             assert contents(SimulatedWorld(0, disk=disk), **STYLES[style]) == dict(tree.scan())
 
 
-@pytest.mark.parametrize("style", ["leveled", "tiered"])
+@pytest.mark.parametrize("style", ["leveled", pytest.param("tiered", marks=full_only)])
 def test_join_on_close_cannot_take_the_space_that_closing_needs(style):
     options = {**STYLES[style], "reserve_bytes": 0}
     joined = set()

@@ -17,6 +17,7 @@ from streambus_storage._tiered.builder import minor_partitions
 from tests.storage.model import Model, Shape, apply_to_tree, random_part
 from tests.storage.option_sets import first_byte
 from tests.storage.scenarios.disk import PATH, after_power_cut, new_world, tables
+from tests.support.slices import sliced
 
 TIERED = {
     "compaction_style": "tiered",
@@ -174,7 +175,7 @@ def test_corrupt_table_loses_only_its_extents_and_blocks_no_other_purge(tmp_path
         assert ranges == [(key(each, 0), key(each, 4) + b"\0") for each in (1, 3)]
 
 
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.parametrize("seed", range(sliced(ci=2, full=6)))
 def test_writes_and_flushes_during_merges_match_the_model(seed):
     world, draw, model = new_world(seed), random.Random(seed), Model()
     shape, left = Shape(keys=400, prefixes=6), list(range(700))
@@ -350,7 +351,7 @@ def test_tables_keep_nothing_for_uncached_blocks():
         assert max(len(table.index().last_keys) for table in opened) > 128
 
 
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", range(sliced(ci=1, full=4)))
 def test_first_and_last_match_the_scan(seed):
     draw = random.Random(seed)
     with open_tree(new_world(seed), block_bytes=256, raw_value_bytes=128) as tree:

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from streambus_storage import ClosedError, InvalidTypeError, LSMTree, Options
+from tests.support.slices import sliced
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -26,7 +27,7 @@ def check(tree: LSMTree) -> None:
         assert tree.last(prefix) == next(iter(tree.scan(prefix=prefix, reverse=True)), None), prefix
 
 
-@pytest.mark.parametrize("seed", range(2))
+@pytest.mark.parametrize("seed", range(sliced(ci=1, full=2)))
 def test_first_and_last_equal_a_scan(tmp_path: Path, seed: int) -> None:
     source = random.Random(seed)
     options = Options(

@@ -21,6 +21,7 @@ from streambus_storage import (
     WriteBatch,
 )
 from tests.storage.scenarios.disk import PATH, SMALL, new_world, open_tree
+from tests.support.slices import sliced
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -54,7 +55,7 @@ def test_reader_sees_consistent_snapshots_of_busy_writer(tmp_path: Path) -> None
             assert writer.stdout.readline()
             numbers: list[int] = []
             with LSMTree.open(tmp_path / "tree", read_only=True) as follower:
-                end = time.monotonic() + 4
+                end = time.monotonic() + sliced(ci=1, full=4)
                 while time.monotonic() < end or len(set(numbers)) < 20:
                     with LSMTree.open(tmp_path / "tree", read_only=True) as reader:
                         numbers.append(seen(reader))
@@ -66,7 +67,7 @@ def test_reader_sees_consistent_snapshots_of_busy_writer(tmp_path: Path) -> None
     assert numbers == sorted(numbers)
 
 
-@pytest.mark.parametrize("seed", range(5))
+@pytest.mark.parametrize("seed", range(sliced(ci=2, full=5)))
 def test_secondary_matches_writer(seed: int) -> None:
     print(f"seed {seed}")
     source = random.Random(seed)

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 SHAPE = Shape(keys=150, value_bytes_max=200)
 
 
-@pytest.mark.parametrize("seed", range(sized(ci=4, drill=8)))
+@pytest.mark.parametrize("seed", range(sized(ci=2, drill=8)))
 def test_limited_scan_is_prefix_of_full_scan(tmp_path: Path, seed: int) -> None:
     draw = random_source(seed, "few")
     options = Options(**{**random_options(draw), "helper_processes": False, "reserve_bytes": 0})

@@ -16,6 +16,7 @@ import pytest
 from streambus_storage import LSMTree, Options, StorageIOError, TreeFailedError, WriteBatch
 from tests.storage.scenarios.disk import after_kill, contents, new_world, open_tree
 from tests.support.seeds import chosen_seed
+from tests.support.slices import full_only
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -77,7 +78,7 @@ def writes(source: random.Random) -> Iterator[dict[bytes, bytes]]:
 # A signal during a callback of the garbage collector (hypothesis has one) raises there, and the
 # interpreter ignores that. The write continues as if there had been none.
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")
-@pytest.mark.parametrize("memtable_bytes", [1 << 20, 1 << 30])
+@pytest.mark.parametrize("memtable_bytes", [1 << 20, pytest.param(1 << 30, marks=full_only)])
 def test_interrupted_writes_are_atomic_and_isolated(tmp_path: Path, memtable_bytes: int) -> None:
     seed = chosen_seed()
     source = random.Random(seed)

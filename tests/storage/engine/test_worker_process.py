@@ -22,6 +22,7 @@ from streambus_storage._compaction import jobs, worker_process_main
 from streambus_storage._engine import worker_process
 from streambus_storage._env.pacer import Cancelled
 from tests.storage.scenarios.disk import new_world, open_tree
+from tests.support.slices import full_only
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -76,7 +77,7 @@ def write_everything(tree: LSMTree, seed: int = 1) -> dict[bytes, bytes]:
     return expected
 
 
-@pytest.mark.parametrize("partitioner", [None, partition_of])
+@pytest.mark.parametrize("partitioner", [pytest.param(None, marks=full_only), partition_of])
 def test_worker_writes_tables_that_thread_would_write(
     tmp_path: Path, partitioner: KeyPartitioner | None
 ) -> None:

@@ -33,6 +33,7 @@ from tests.storage.scenarios.disk import (
     written_log,
 )
 from tests.support.sizes import sized
+from tests.support.slices import sliced
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -84,7 +85,7 @@ def doubtful(report: RepairReport, key: bytes) -> bool:
     )
 
 
-@pytest.mark.parametrize("seed", range(sized(ci=12, drill=30)))
+@pytest.mark.parametrize("seed", range(sized(ci=4, drill=30)))
 def test_repair_keeps_everything_not_reported_lost(seed: int) -> None:
     world, expected, history = written(seed % 6)
     source, disk = random.Random(seed), world.disk
@@ -154,7 +155,7 @@ def test_records_after_corrupt_record_are_recovered() -> None:
     assert list(contents(world)) == [b"%d" % number for number in range(10) if number != 4]
 
 
-@pytest.mark.parametrize("seed", range(2))
+@pytest.mark.parametrize("seed", range(sliced(ci=1, full=2)))
 def test_power_cut_during_a_repair_leaves_a_tree_that_can_be_repaired(seed: int) -> None:
     world, _, _ = written(seed)
     table = next(path for path in world.disk.files() if path.endswith(".sst"))

@@ -7,6 +7,7 @@ import pytest
 
 from bench.storage import churn
 from streambus_storage import Expiring, LSMTree
+from tests.broker.matrices import diagonal
 from tests.storage.scenarios.disk import PATH, new_world
 from tests.support.counting import Work
 
@@ -35,6 +36,7 @@ def test_workload_does_not_slow_down(name):
         assert lines(steps, 64) <= 2 * early
 
 
+@diagonal
 @pytest.mark.parametrize("deletes", churn.DELETES)
 @pytest.mark.parametrize("place", ["memtable", *churn.STYLES])
 def test_operations_skip_deleted_keys(deletes, place):

@@ -56,7 +56,7 @@ def transact(source, tree, model):
         assert [*head, *scan] == expected
 
 
-@pytest.mark.parametrize("seed", range(sized(ci=3, drill=8)))
+@pytest.mark.parametrize("seed", range(sized(ci=1, drill=8)))
 def test_all_readers_match_a_dictionary(seed):
     source, world, model = random.Random(seed), new_world(seed, eagerness=0.5), {}
     for _ in range(2):

@@ -27,6 +27,7 @@ from tests.storage.scenarios.disk import (
     open_tree,
     tables,
 )
+from tests.support.slices import sliced
 
 if TYPE_CHECKING:
     from streambus_storage.testing import SimulatedWorld
@@ -215,7 +216,7 @@ def test_19_read_error_in_a_compaction_keeps_its_inputs() -> None:
 def test_19_corrupt_block_is_error_not_end_of_range() -> None:
     world, expected = compactable()
     for path in tables(world.disk):
-        for at in range(0, world.disk.files()[path], 13):
+        for at in range(0, world.disk.files()[path], sliced(ci=53, full=13)):
             harmed = after_kill(world)
             harmed.disk.flip_bit(path, at, at % 8)
             try:
@@ -253,7 +254,7 @@ def test_19_corrupt_manifest_byte_is_error_or_torn_tail() -> None:
 
 def test_torture_each_call_that_can_fail_fails_once() -> None:
     """curl's way: run the same work again and again, and let the n-th call fail."""
-    for number in range(1, 2_000):
+    for number in range(1, 2_000, sliced(ci=5, full=1)):
         world = new_world()
         acknowledged: dict[bytes, bytes] = {}
         written: dict[bytes, bytes] = {}

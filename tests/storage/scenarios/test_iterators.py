@@ -20,6 +20,7 @@ from streambus_storage.testing import random_source
 from tests.storage.model import Model, Shape, apply_to_tree, random_key, random_operation
 from tests.storage.option_sets import random_options
 from tests.storage.scenarios.disk import new_world, open_tree
+from tests.support.slices import sliced
 
 if TYPE_CHECKING:
     import random
@@ -28,7 +29,7 @@ if TYPE_CHECKING:
     from streambus_storage.testing import Call
 
 
-@pytest.mark.parametrize("seed", range(10))
+@pytest.mark.parametrize("seed", range(sliced(ci=3, full=10)))
 def test_22_held_iterators_match_model_at_creation(seed: int) -> None:
     draw = random_source(seed, "iterators")
     world = new_world(seed, eagerness=draw.choice((0.0, 0.5, 1.0)))

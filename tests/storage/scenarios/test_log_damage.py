@@ -16,6 +16,7 @@ from tests.storage.scenarios.disk import (
     open_tree,
     written_log,
 )
+from tests.support.slices import full_only
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -58,7 +59,10 @@ def flip(world: SimulatedWorld, path: str, at: int, end: int) -> None:
     world.disk.flip_bit(path, at, at % 8)
 
 
-@pytest.mark.parametrize("harm", [shorten, zero, garble, flip])
+@pytest.mark.parametrize(
+    "harm",
+    [shorten, pytest.param(zero, marks=full_only), pytest.param(garble, marks=full_only), flip],
+)
 def test_02_corrupt_last_record_loses_only_its_batch(
     harm: Callable[[SimulatedWorld, str, int, int], None],
 ) -> None:

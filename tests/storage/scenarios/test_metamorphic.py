@@ -33,11 +33,12 @@ from tests.storage.scenarios.disk import (
     tables,
     written_log,
 )
+from tests.support.slices import sliced
 
 if TYPE_CHECKING:
     from pathlib import Path
 
-SETS = 50
+SETS = sliced(ci=12, full=50)
 
 
 def test_25_same_operations_under_fifty_option_sets_give_the_same_output() -> None:

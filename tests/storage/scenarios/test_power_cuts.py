@@ -22,8 +22,9 @@ from tests.storage.scenarios.disk import (
     record_cuts,
     tables,
 )
+from tests.support.slices import sliced
 
-SEEDS = range(3, 6)
+SEEDS = sliced(ci=[4], full=range(3, 6))
 
 
 @pytest.mark.parametrize("seed", SEEDS)
@@ -33,7 +34,7 @@ def test_01_power_cut_at_every_call_keeps_acknowledged_prefix(seed: int) -> None
 
 def test_01_the_same_seed_gives_the_same_trace() -> None:
     def trace() -> tuple[int, list[str]]:
-        run = Run(5, operations=8, log=[])
+        run = Run(5, operations=sliced(ci=2, full=8), log=[])
         cuts = run.execute()
         return cuts, run.log or []
 
@@ -62,7 +63,7 @@ def contents_without_closing(world: object) -> dict[bytes, bytes]:
     return dict(open_tree(world).scan())  # type: ignore[arg-type] # a SimulatedWorld
 
 
-@pytest.mark.parametrize("mode", CUT_MODES)
+@pytest.mark.parametrize("mode", sliced(ci=["drop", "random"], full=CUT_MODES))
 def test_09_cut_at_each_step_of_a_flush_and_a_compaction_leaves_no_dangling_file(mode: str) -> None:
     """Table created, written, synced, directory synced, manifest, switch, unlink: each is cut."""
     world = new_world()

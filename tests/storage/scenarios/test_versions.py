@@ -25,6 +25,7 @@ from tests.storage.scenarios.disk import (
     record_cuts,
     tables,
 )
+from tests.support.slices import sliced
 
 
 def test_10_log_is_kept_until_fully_flushed() -> None:
@@ -95,7 +96,7 @@ def test_13_deleted_key_never_reappears_in_any_order_of_steps() -> None:
     """Every order of five steps out of seven; the oldest snapshot is of the empty tree."""
     orders = list(itertools.permutations(STEPS, 5))
     random.Random(13).shuffle(orders)
-    for order in orders[:400]:
+    for order in orders[: sliced(ci=100, full=400)]:
         world = new_world()
         tree = open_tree(world, automatic_compaction=False)
         model = Model()
@@ -135,7 +136,7 @@ def test_13_deleted_key_never_reappears_in_any_order_of_steps() -> None:
         tree.close()
 
 
-@pytest.mark.parametrize("seed", range(8))
+@pytest.mark.parametrize("seed", range(sliced(ci=2, full=8)))
 def test_14_range_deletes_under_snapshots_and_flushes_equal_the_model(seed: int) -> None:
     """Tables of a few keys, so that every range ends on, before or after a table's boundary."""
     draw = random_source(seed, "ranges")

@@ -11,6 +11,7 @@ from streambus_broker import EmbeddedBroker
 from streambus_client import Admin, TopicPartition
 from tests.broker.http.api.conftest import API, Client, values
 from tests.broker.lifecycle.test_process import Process
+from tests.support.slices import full_only
 from tests.support.waiting import wait_until
 
 
@@ -61,7 +62,11 @@ def test_any_broker_serves_a_topic_as_soon_as_it_is_created(cluster):
         assert sorted(each["partition"] for each in records) == list(range(30))
 
 
-@pytest.mark.parametrize("fault", [signal.SIGKILL, signal.SIGSTOP], ids=["killed", "frozen"])
+@pytest.mark.parametrize(
+    "fault",
+    [signal.SIGKILL, pytest.param(signal.SIGSTOP, marks=full_only)],
+    ids=["killed", "frozen"],
+)
 def test_a_stream_and_outcomes_stay_exact_through_leader_changes(cluster, fault):
     api, outcomes = cluster.api, {}
 
@@ -144,7 +149,9 @@ def test_a_new_reader_starts_without_an_unavailable_partition(cluster):
     assert values(api.get("t", cursor=page["cursor"])[1]["records"]) == ["new"]
 
 
-@pytest.mark.parametrize("start", ["e", "l", "t1"])
+@pytest.mark.parametrize(
+    "start", ["e", pytest.param("l", marks=full_only), pytest.param("t1", marks=full_only)]
+)
 def test_a_partition_that_returns_is_read_from_the_readers_start(cluster, start):
     api = cluster.api
     cluster.place([1], [3])

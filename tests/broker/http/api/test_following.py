@@ -10,6 +10,7 @@ import pytest
 
 from streambus_client import Producer
 from tests.broker.http.api.conftest import serving, values
+from tests.support.slices import full_only
 from tests.support.waiting import wait_until
 
 STREAMS = "streambus_http_api_streams"
@@ -83,7 +84,7 @@ def fill(broker, **options):
             producer.send("t", b"x" * 100_000)
 
 
-@pytest.mark.parametrize("options", [{}, {"compression": "zstd"}])
+@pytest.mark.parametrize("options", [pytest.param({}, marks=full_only), {"compression": "zstd"}])
 def test_a_slow_reader_costs_bounded_memory_and_loses_nothing(options):
     with serving(tail_cache_bytes=0, block_cache_bytes=0) as (broker, api), ExitStack() as stack:
         fill(broker, **options)

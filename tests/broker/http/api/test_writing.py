@@ -13,6 +13,7 @@ import pytest
 from streambus_client import Producer, QueueConsumer, record_as_json
 from tests.broker.http.api.conftest import BINARY, WAIT_S, serving, values
 from tests.support.counting import Work
+from tests.support.slices import full_only
 from tests.support.waiting import wait_until
 
 
@@ -225,7 +226,11 @@ def test_unfinished_bodies_share_a_memory_limit_and_write_nothing():
 
 @pytest.mark.parametrize(
     ("last", "status"),
-    [({"value": ""}, 200), ({}, 400), ({"value": "", "partition": 1}, 404)],
+    [
+        pytest.param({"value": ""}, 200, marks=full_only),
+        ({}, 400),
+        pytest.param({"value": "", "partition": 1}, 404, marks=full_only),
+    ],
 )
 def test_concurrent_requests_hold_one_parsed_body(api, new_topic, last, status):
     topic = new_topic()
