@@ -3,9 +3,8 @@
 import pytest
 
 from tests.atomic_links.simulate import Scenario
-from tests.support.slices import sliced
 
 
 @pytest.mark.timeout(600)
 def test_transactions_stay_whole_under_faults():
-    assert Scenario(seed=0, duration_s=sliced(ci=1.0, full=3.0)).run().counts["dropped"]
+    assert Scenario(seed=0, duration_s=3.0).run().counts["dropped"]

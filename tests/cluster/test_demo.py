@@ -7,11 +7,13 @@ from typing import TYPE_CHECKING
 import pytest
 
 from streambus_broker.demo.run import run_demo
+from tests.support.slices import full_only
 
 if TYPE_CHECKING:
     from pathlib import Path
 
 
+@full_only  # CI runs the demo on one broker
 @pytest.mark.timeout(600)  # three processes more, on a machine that may be busy
 def test_demo_succeeds_on_three_brokers(tmp_path: Path) -> None:
     path = tmp_path / "lines"

@@ -179,7 +179,7 @@ def test_a_recovery_chooses_voters_by_the_rule(layout, expected):
     cluster.play(scenario)
 
 
-@pytest.mark.parametrize("route", ["cluster", "topics", "link"])
+@pytest.mark.parametrize("route", ["cluster", pytest.param("topics", marks=full_only), "link"])
 def test_restores_and_links_put_one_replica_on_a_host(route):
     cluster = Racks("-1 -1 -2")
     source = Site(beside=cluster)

@@ -12,7 +12,7 @@ from streambus_client._health.codes import KINDS
 from streambus_client.errors import BrokerUnreachableError, ClientError, TopicNotFoundError
 from streambus_storage.testing import SimulatedFileSystem
 from tests.repository.conftest import ROOT
-from tests.support.slices import sliced
+from tests.support.slices import full_only, sliced
 
 
 def run(cluster, scenario, **topic):
@@ -59,7 +59,10 @@ def test_a_lack_of_redundancy_is_only_a_warning(brokers, replicas, warnings):
     run(SimulatedCluster(1, brokers=brokers), scenario, replication_factor=replicas)
 
 
-@pytest.mark.parametrize("fault", ["kill", "pause", "isolate"])
+@pytest.mark.parametrize(
+    "fault",
+    ["kill", pytest.param("pause", marks=full_only), pytest.param("isolate", marks=full_only)],
+)
 def test_one_failure_costs_the_margin_and_a_second_the_service(fault):
     cluster = SimulatedCluster(1)
 

@@ -12,11 +12,21 @@ def pipeline(streambus_broker, tmp_path):
         yield opened
 
 
+class SharedPostgres(Postgres):
+    def create_database(self):
+        """Without `psql`: running a program as another user forks this large process."""
+        name = f"test_{next(self._numbers)}"
+        with psycopg.connect(self.url(), autocommit=True) as connection:
+            has_strategies = connection.info.server_version >= 150_000
+            connection.execute(f"create database {name}" + " strategy file_copy" * has_strategies)
+        return self.url(name)
+
+
 @pytest.fixture(scope="package")
 def postgres():
     if not find_programs():
         pytest.skip("PostgreSQL is not installed")
-    with Postgres(max_prepared_transactions=2) as server:
+    with SharedPostgres(max_prepared_transactions=2) as server:
         yield server
 
 

@@ -17,6 +17,7 @@ from tests.migrate.real.programs import producer_of, read_all
 from tests.migrate.test_copy import delete_before
 from tests.migrate.test_switching import read
 from tests.support.kafka_client import KafkaClient
+from tests.support.slices import full_only
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -136,7 +137,11 @@ def test_a_rollback_names_a_deletion_within_a_batch(
     assert values_of(source) == [b"0", b"1", b"4"]
 
 
-@pytest.mark.parametrize("left", [[b"2", b"3"], [b"3"], []], ids=["batch", "record", "nothing"])
+@pytest.mark.parametrize(
+    "left",
+    [pytest.param([b"2", b"3"], marks=full_only), [b"3"], []],
+    ids=["batch", "record", "nothing"],
+)
 def test_cutover_does_not_resurrect_deleted_records(
     target: EmbeddedBroker, client: KafkaClient, copied: MigrationRunner, left: list[bytes]
 ) -> None:

@@ -18,6 +18,7 @@ from tests.migrate.test_copy import delete_before
 from tests.migrate.test_failing_closed import CUTOVER, target, transaction, values_of, write  # noqa: F401
 from tests.migrate.test_whole_switch import offsets
 from tests.support.kafka_client import KafkaClient
+from tests.support.slices import full_only
 from tests.support.waiting import wait_until
 
 # ruff: noqa: F811 - `target` is an imported fixture
@@ -78,7 +79,11 @@ def test_only_a_group_that_would_miss_records_stops_a_copy(in_source, in_copy, a
     assert find_group_behind(range(10, 20), in_source, in_copy, {active}) == expected
 
 
-@pytest.mark.parametrize("left", [[b"3", b"4"], [b"4"], []], ids=["batch", "record", "nothing"])
+@pytest.mark.parametrize(
+    "left",
+    [pytest.param([b"3", b"4"], marks=full_only), [b"4"], []],
+    ids=["batch", "record", "nothing"],
+)
 def test_cutover_skips_processed_records(source, target, client, move, old, new, left):
     write(source, b"2")
     fill(client, "t", 0, b"3", b"4")

@@ -24,6 +24,7 @@ from tests.migrate.registry import FakeRegistry, running_registry
 from tests.migrate.test_failing_closed import transaction
 from tests.migrate.test_log_start import T, copy_back, with_clusters
 from tests.migrate.test_whole_switch import offsets, states
+from tests.support.slices import full_only
 from tests.support.waiting import wait_until
 
 if TYPE_CHECKING:
@@ -122,7 +123,7 @@ def test_rollback_of_a_compacted_topic_reads_no_history(source, target, move, re
     assert dict(records_of(source))[b"b"] == b"new"
 
 
-@pytest.mark.parametrize("offset", [6, 7])
+@pytest.mark.parametrize("offset", [pytest.param(6, marks=full_only), 7])
 def test_offsets_are_translated_by_reading_only_the_unread_records(
     source, target, move, reads, offset
 ):

@@ -8,6 +8,7 @@ from streambus_broker.controller.common_time import ClusterClock, TimeRange
 from streambus_client import AsyncProducer
 from streambus_client.errors import BrokerError
 from streambus_protocol import CAPPED_RELEASE
+from tests.broker.matrices import diagonal
 from tests.queues.raw import DAY_MS, RELEASE, RETURN, offsets, simulate, simulated
 
 HOUR_MS = 3_600_000
@@ -33,6 +34,7 @@ async def fetch_at(world, member, due_ms):
     return jobs
 
 
+@diagonal
 @either_way
 @pytest.mark.parametrize("hosts", ["one", "append_time", "processes", "all", "all but the leader"])
 def test_waits_that_begin_after_a_step_have_their_length(hosts, step_ms):

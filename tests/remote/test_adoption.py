@@ -22,7 +22,7 @@ from tests.remote.support import (
     until_remote,
 )
 from tests.remote.test_jobs import PASSES_S, has_three_voters
-from tests.support.slices import sliced
+from tests.support.slices import full_only, sliced
 
 
 def play(story, *counts, **settings):
@@ -60,7 +60,7 @@ def take(site, part):
     return {name: objects.pop(name) for name in sorted(objects) if part in name}
 
 
-@pytest.mark.parametrize("count", [1, 3])
+@pytest.mark.parametrize("count", [pytest.param(1, marks=full_only), 3])
 def test_topics_settings_and_records_return_as_they_last_were(count):
     async def story(old, new, third):
         async with old.aborted(b"aborted"):

@@ -64,7 +64,10 @@ def test_a_rebuild_restores_the_segments_and_epochs(loss, monkeypatch):
         assert "rebuilt" not in str(await site.admin.start_tiering(URL))
 
 
-@pytest.mark.parametrize("also_lost", ["nothing", "manifest", "logs/"])
+@pytest.mark.parametrize(
+    "also_lost",
+    [pytest.param("nothing", marks=full_only), "manifest", pytest.param("logs/", marks=full_only)],
+)
 def test_a_missing_segment_is_an_error_until_it_is_put_back(also_lost):
     @play
     async def _(site, objects):

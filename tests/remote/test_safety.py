@@ -18,6 +18,7 @@ from tests.remote.reading import append, leader, move
 from tests.remote.sites import numbered
 from tests.remote.support import URL, tiered_cluster, until
 from tests.remote.test_jobs import PASSES_S, Site, simulated
+from tests.support.slices import full_only
 
 RETRIED = encode_batch([b"retried"], base_timestamp_ms=-1, producer=ProducerStamp(10**6, 0, 0))
 
@@ -150,7 +151,7 @@ def test_a_transaction_that_the_remote_end_splits_keeps_its_outcome(commits):
         assert await site.values() == [*OLD[: 3 * commits], b"new"]
 
 
-@pytest.mark.parametrize("also_lost", ["nothing", "manifest"])
+@pytest.mark.parametrize("also_lost", [pytest.param("nothing", marks=full_only), "manifest"])
 def test_a_rebuild_does_not_adopt_records_that_an_unclean_election_lost(also_lost):
     @play
     async def _(recovery, site):

@@ -17,6 +17,7 @@ from streambus_broker.security.credentials import Credentials
 from streambus_broker.security.loader import load_credentials
 from tests.broker.conftest import config_for
 from tests.broker.security.test_certificates import profile_in
+from tests.support.slices import full_only
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -73,7 +74,7 @@ def check_whole(machine: Path, authorities: int) -> None:
     Credentials(str(folder), 1)
 
 
-@pytest.mark.parametrize("starts_first", [False, True])
+@pytest.mark.parametrize("starts_first", [pytest.param(False, marks=full_only), True])
 def test_a_rotation_can_be_repeated(machine: Path, starts_first: bool) -> None:
     init(machine / "data", profile=str(machine / "profile"))
     for left in kills_of("rotate(data)", machine):
@@ -84,7 +85,7 @@ def test_a_rotation_can_be_repeated(machine: Path, starts_first: bool) -> None:
         check_whole(left, 2)
 
 
-@pytest.mark.parametrize("starts_first", [False, True])
+@pytest.mark.parametrize("starts_first", [False, pytest.param(True, marks=full_only)])
 def test_a_drop_can_be_repeated(machine: Path, starts_first: bool) -> None:
     init(machine / "data", profile=str(machine / "profile"))
     rotate(machine / "data")

@@ -7,6 +7,7 @@ import pytest
 
 from streambus_client import Producer, Topic
 from streambus_client.errors import ClientError, NotAllowedError
+from tests.broker.matrices import diagonal
 from tests.client.group.service import Service
 from tests.security.secured_site import running_site
 from tests.support.ports import free_ports
@@ -28,19 +29,24 @@ def site(tmp_path_factory):
         yield site
 
 
-@pytest.fixture(params=WORKERS, ids="-".join)
-def service(request, site):
+each_worker = pytest.mark.parametrize("worker", WORKERS, ids=["-".join(each) for each in WORKERS])
+
+
+@pytest.fixture
+def service(worker, site):
     def new_topic():
         site.admin.create_topic(name := f"topic{next(NUMBERS)}", partitions=1)
         return name
 
     site.permit(*GRANTS)
-    service = Service(site.broker, new_topic, *request.param, security=site.root)
+    service = Service(site.broker, new_topic, *worker, security=site.root)
     site.producer.send(Topic(service.source, value=Invoice), Invoice(5))
     return service
 
 
+@diagonal
 @pytest.mark.parametrize("denied", ["input", "group", "output", "schema"])
+@each_worker
 def test_a_missing_permission_stops_the_worker(site, service, denied):
     def step(sender):
         if denied == "schema":
@@ -56,6 +62,7 @@ def test_a_missing_permission_stops_the_worker(site, service, denied):
     assert is_empty(site, service.dead)
 
 
+@each_worker
 def test_a_worker_outlasts_an_outage_of_its_broker(site, service):
     failures = []
 

@@ -13,8 +13,8 @@ import pytest
 from streambus_broker.embedded import EmbeddedBroker
 from streambus_client import Admin, TopicPartition
 from streambus_client.errors import BrokerError
+from tests.broker.matrices import diagonal
 from tests.migrate.test_switch_checks import member as kafka_member
-from tests.support.slices import sliced
 from tests.support.waiting import wait_until
 from tests.switching.ledger import Ledger
 from tests.switching.routes import Links, Migration, Site
@@ -188,13 +188,12 @@ def repeated_switch(route, ledger):
 
 EXACT = set()
 THERE, BOTH_WAYS = ("there",), ("there", "back")
-BOTH_IN_GATE = sliced(ci=THERE, full=BOTH_WAYS)
 SCENARIOS = [
     (group_behind_and_group_at_the_end, EXACT, BOTH_WAYS),
     (group_ahead_after_a_trial_read, {"skipped"}, THERE),
-    (group_rewinds_in_the_source, EXACT, BOTH_IN_GATE),
+    (group_rewinds_in_the_source, EXACT, BOTH_WAYS),
     (group_rewinds_after_the_switch, EXACT, THERE),
-    (group_with_a_member, EXACT, BOTH_IN_GATE),
+    (group_with_a_member, EXACT, BOTH_WAYS),
     (member_that_has_committed_nothing, EXACT, THERE),
     (late_commit_after_the_switch, {"repeated"}, BOTH_WAYS),
     (group_of_two_teams, EXACT, THERE),
@@ -205,18 +204,19 @@ SCENARIOS = [
     (added_partition, EXACT, THERE),
     (recreated_topic, EXACT, THERE),
     (compacted_and_transactional_topic, EXACT, THERE),
-    (repeated_switch, EXACT, BOTH_IN_GATE),
+    (repeated_switch, EXACT, BOTH_WAYS),
 ]
 
 
-@pytest.fixture(params=[Migration, Links])
-def route(request, tmp_path):
+@pytest.fixture
+def route(kind, tmp_path):
     with ExitStack() as stack:
         brokers = [stack.enter_context(EmbeddedBroker(retention_check_ms=200)) for _ in range(2)]
         sites = [Site(each.address, stack.enter_context(Admin(each.address))) for each in brokers]
-        yield request.param(tmp_path, *sites)
+        yield kind(tmp_path, *sites)
 
 
+@diagonal
 @pytest.mark.parametrize(
     ("scenario", "faults", "way"),
     [
@@ -225,6 +225,7 @@ def route(request, tmp_path):
         for way in ways
     ],
 )
+@pytest.mark.parametrize("kind", [Migration, Links])
 def test_scenario(route, scenario, faults, way):
     ledger = Ledger()
     start(route, ledger, "a")

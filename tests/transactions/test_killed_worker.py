@@ -11,6 +11,7 @@ from streambus_broker import EmbeddedBroker
 from streambus_client import Admin, Consumer, Producer
 from tests.broker.conftest import config_for
 from tests.broker.secured import Certificates
+from tests.support.slices import full_only
 from tests.support.waiting import wait_until
 
 WORKER = """
@@ -35,7 +36,7 @@ with (
 """
 
 
-@pytest.mark.parametrize("style", ["transform", "transaction"])
+@pytest.mark.parametrize("style", ["transform", pytest.param("transaction", marks=full_only)])
 def test_readers_get_the_successors_records_before_the_timeout(tmp_path, style):
     certificates = Certificates(tmp_path)
     root, bob = certificates.user("admin"), certificates.user("bob")

@@ -26,6 +26,7 @@ from tests.broker.conftest import NO_RETENTION_RUN_MS
 from tests.broker.raw import RawClient
 from tests.broker.requests.test_pipeline import Stage
 from tests.support.kafka_client import KafkaClient
+from tests.support.slices import sliced
 from tests.support.waiting import wait_until
 from tests.transactions.raw import RawProducer
 
@@ -94,7 +95,7 @@ def values(result):
     return [value for batch in kafka.iterate_records(result.records) for value in batch.values]
 
 
-@pytest.mark.parametrize("version", VERSIONS)
+@pytest.mark.parametrize("version", sliced(ci=[min(VERSIONS), max(VERSIONS)], full=VERSIONS))
 def test_sessions_agree_with_full_reads(running, writer, version):
     rng, logs = random.Random(version), running.broker.node.logs
     offsets, seen, fields = {}, {}, {"isolation_level": version % 2}

@@ -25,6 +25,7 @@ from streambus_protocol.kafka.messages.produce import (
 from tests.broker.requests.test_pipeline import Stage
 from tests.support.kafka_client import KafkaClient
 from tests.support.seeds import chosen_seed
+from tests.support.slices import sliced
 from tests.support.waiting import wait_until
 
 if TYPE_CHECKING:
@@ -104,7 +105,7 @@ def fetched(response: Any) -> Any:
     return response.responses[0].partitions[0]
 
 
-@pytest.mark.parametrize("version", PRODUCE)
+@pytest.mark.parametrize("version", sliced(ci=[min(PRODUCE), max(PRODUCE)], full=PRODUCE))
 def test_good_and_bad_batches_have_the_same_outcome_when_repeated(
     setup: Setup, other: KafkaClient, rng: random.Random, version: int
 ) -> None:
@@ -123,7 +124,7 @@ def test_good_and_bad_batches_have_the_same_outcome_when_repeated(
     assert [each[1:] for each in other.read("t")] == [each[1:] for each in other.read("twin")]
 
 
-@pytest.mark.parametrize("version", FETCH)
+@pytest.mark.parametrize("version", sliced(ci=[min(FETCH), max(FETCH)], full=FETCH))
 def test_repeated_fetches_are_answered_as_new_ones(
     setup: Setup, other: KafkaClient, rng: random.Random, version: int
 ) -> None:

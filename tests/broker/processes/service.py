@@ -14,6 +14,7 @@ from pathlib import Path
 from streambus_broker.demo.cluster import local_addresses
 from streambus_broker.demo.server import ServerProcess
 from streambus_client import Consumer, Producer
+from tests.support.slices import sliced
 from tests.support.waiting import wait_until
 
 PARTITIONS = 12
@@ -138,7 +139,7 @@ def checked_load(address, **options):
                 for each in [producer.submit("t", value, partition=n) for n in range(PARTITIONS)]:
                     each.result()
                 acknowledged.append(value)
-                if stop.wait(0.02):
+                if stop.wait(sliced(ci=0.1, full=0.02)):
                     return
 
     def advance():

@@ -32,6 +32,7 @@ from streambus_protocol import (
 )
 from tests.broker.conftest import config_for
 from tests.broker.raw import RawClient
+from tests.support.slices import full_only
 from tests.support.waiting import wait_until
 
 if TYPE_CHECKING:
@@ -385,7 +386,7 @@ def test_large_request_yields_and_is_served_completely(
     assert values_of(fetched.batches) == [bytes([number]) * 200_000 for number in (0, 2, 4, 6)] * 2
 
 
-@pytest.mark.parametrize("partitions", [1, 3])
+@pytest.mark.parametrize("partitions", [pytest.param(1, marks=full_only), 3])
 def test_a_producer_faster_than_the_disk_waits_and_sees_no_error(
     tmp_path: Path, partitions: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -12,9 +12,10 @@ import pytest
 
 from streambus_client import AsyncAdmin
 from tests.cluster.calm import ScriptedCluster, fault_free_shape
+from tests.support.slices import full_only
 
 
-@pytest.mark.parametrize("absence", ["killed", "paused"])
+@pytest.mark.parametrize("absence", [pytest.param("killed", marks=full_only), "paused"])
 def test_controller_address_is_learned_from_another_broker(absence: str) -> None:
     cluster = ScriptedCluster(5, fault_free_shape(3, joined=1))
     hosts = cluster.hosts

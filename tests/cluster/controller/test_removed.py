@@ -13,6 +13,7 @@ from streambus_broker.liveness.registration import RemovedBrokerError
 from streambus_client import AsyncAdmin
 from streambus_client.errors import ClientError
 from tests.cluster.calm import ScriptedCluster, fault_free_shape
+from tests.support.slices import full_only
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -50,7 +51,7 @@ def _gave_up(cluster: ScriptedCluster, host: Host) -> bool:
     return host.removed == 1 and cluster.has_session(host.node_id)
 
 
-@pytest.mark.parametrize("gone", [3, 4])
+@pytest.mark.parametrize("gone", [3, pytest.param(4, marks=full_only)])
 def test_broker_replaced_while_down_is_notified(gone: int) -> None:
     """3 is one of the first voters, 4 has joined."""
     cluster = _five()
@@ -66,7 +67,7 @@ def test_broker_replaced_while_down_is_notified(gone: int) -> None:
     cluster.run(script)
 
 
-@pytest.mark.parametrize("gone", [3, 4])
+@pytest.mark.parametrize("gone", [pytest.param(3, marks=full_only), 4])
 def test_broker_replaced_while_partitioned_is_notified(gone: int) -> None:
     cluster = _five()
 

@@ -21,6 +21,7 @@ from streambus_protocol import ErrorCode, ReplicaDigestRequest
 from tests.broker.raw import RawClient
 from tests.cluster.conftest import running_cluster
 from tests.storage.maintenance.test_scrub import flip
+from tests.support.slices import full_only
 from tests.support.waiting import wait_until
 
 if TYPE_CHECKING:
@@ -121,7 +122,7 @@ def test_damage_repaired_during_a_scrub_counts_once(
         assert (scrubber.found, scrubber.findings) == (1, {})
 
 
-@pytest.mark.parametrize("size_bytes", [300, 5_000])
+@pytest.mark.parametrize("size_bytes", [300, pytest.param(5_000, marks=full_only)])
 def test_bad_sectors_over_adjacent_batches_are_repaired(tmp_path: Path, size_bytes: int) -> None:
     """Small batches lie in blocks, large ones between them; the damage hits several of either."""
     values = [b"%05d" % number * (size_bytes // 5) for number in range(200)]

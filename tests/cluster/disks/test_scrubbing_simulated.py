@@ -16,7 +16,7 @@ from tests.support.sizes import sized
 if TYPE_CHECKING:
     from streambus_broker.scrubbing.scrubber import Scrubber
 
-FLIPS = 12
+FLIPS = sized(ci=6, drill=12)
 
 
 async def flip(cluster: ScriptedCluster, random: Random) -> None:

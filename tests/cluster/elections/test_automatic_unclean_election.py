@@ -10,6 +10,7 @@ from tests.cluster.disks.test_repair import broker_of
 from tests.cluster.disks.test_repair_compacted import log_of, offsets
 from tests.cluster.replication.test_compaction_marks import run
 from tests.links.sites import COMPACTED, TOPIC
+from tests.support.slices import full_only
 
 
 async def write_past_a_dead_follower(site):
@@ -49,7 +50,7 @@ def test_a_former_leader_regains_records_that_lost_records_had_superseded(has_ma
     run(story)
 
 
-@pytest.mark.parametrize("phase", [0, 0.5])
+@pytest.mark.parametrize("phase", [pytest.param(0, marks=full_only), 0.5])
 def test_replicas_that_return_together_after_a_long_outage_lose_nothing(phase):
     async def story(site):
         leader, follower = await write_past_a_dead_follower(site)

@@ -6,6 +6,7 @@ import pytest
 
 from streambus_connect._postgres import reader
 from tests.connect.lake.lakes import delta_rows
+from tests.support.slices import full_only
 
 TABLE = """
     create type mood as enum ('sad'); create domain feeling as mood; create domain moods as mood[];
@@ -82,7 +83,7 @@ def test_composite_type_has_no_cached_attributes(moods):
     assert json.loads(moods.take(1)[0].value)["payload"]["after"]["p"] == "(glad,1)"
 
 
-@pytest.mark.parametrize("value_schemas", [False, True])
+@pytest.mark.parametrize("value_schemas", [pytest.param(False, marks=full_only), True])
 def test_sinks_get_new_and_renamed_labels_without_dead_letters(copies, monkeypatch, value_schemas):
     monkeypatch.setattr(reader, "RECONCILE_S", 3600)
     copies.settings["shop"]["value_schemas"] = value_schemas

@@ -22,6 +22,7 @@ from streambus_storage import (
     StorageError,
     StorageIOError,
 )
+from tests.support.slices import sliced
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -229,7 +230,7 @@ def test_forked_child_reads_regardless_of_parent_threads(tmp_path: Path) -> None
         threads = [threading.Thread(target=read, daemon=True) for _ in range(2)]
         for thread in threads:
             thread.start()
-        for _ in range(30):
+        for _ in range(sliced(ci=10, full=30)):
             forking.set()
             time.sleep(0.005)  # the threads resume, and the fork interrupts their reads
             child = os.fork()

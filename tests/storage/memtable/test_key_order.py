@@ -10,6 +10,7 @@ from sortedcontainers import SortedList
 
 from streambus_storage._memtable.key_order import RUN_KEYS, SPAN_KEYS, KeyOrder, OrderSnapshot
 from tests.support.seeds import chosen_seed
+from tests.support.slices import full_only
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -51,7 +52,14 @@ def descending_keys(source: random.Random, count: int) -> list[bytes]:
     return ascending_keys(source, count)[::-1]
 
 
-@pytest.mark.parametrize("make", [random_keys, ascending_keys, descending_keys])
+@pytest.mark.parametrize(
+    "make",
+    [
+        random_keys,
+        pytest.param(ascending_keys, marks=full_only),
+        pytest.param(descending_keys, marks=full_only),
+    ],
+)
 def test_readers_see_stable_keys_during_inserts(
     make: Callable[[random.Random, int], list[bytes]],
 ) -> None:

@@ -2,6 +2,7 @@
 
 import pytest
 
+from tests.broker.matrices import diagonal
 from tests.storage.option_sets import first_byte
 from tests.storage.scenarios.disk import new_world, open_tree
 
@@ -41,6 +42,7 @@ DELETES = {
 }
 
 
+@diagonal
 @pytest.mark.parametrize("deletes", DELETES)
 @pytest.mark.parametrize("flushed", ["nothing", "puts", "both", "both, tiered"])
 def test_estimate_follows_deletes(deletes, flushed):
