@@ -50,10 +50,11 @@ def _short_logs(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_partitions_have_one_reader_and_records_are_handled() -> None:
-    outcomes = [GroupScenario(seed, 5.0).run() for seed in sliced(ci=[2], full=range(3))]
+    seeds = range(sliced(ci=1, full=3))
+    outcomes = [GroupScenario(seed, 5.0).run() for seed in seeds]
     assert sum(outcome.consumed for outcome in outcomes) > 100
     assert all(outcome.cut for outcome in outcomes)
-    assert GroupScenario(2, 5.0).run() == outcomes[-1], "a seed does not repeat exactly"
+    assert GroupScenario(seeds[-1], 5.0).run() == outcomes[-1], "a seed does not repeat exactly"
 
 
 def test_no_duplicates_without_faults() -> None:

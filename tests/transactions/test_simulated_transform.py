@@ -4,7 +4,6 @@ import asyncio
 
 from streambus_client import AsyncProducer, Retry
 from tests.coordinators.scenario import _TIMEOUTS, Worker
-from tests.support.slices import sliced
 from tests.transactions.scenario import OUTPUT, CopyScenario
 from tests.transactions.transfers import DeliberateAbortError
 
@@ -49,5 +48,5 @@ class TransformScenario(CopyScenario):
 
 
 def test_each_record_is_transformed_once_and_in_order():
-    outcomes = [TransformScenario(seed, 5.0).run() for seed in range(sliced(ci=1, full=3))]
+    outcomes = [TransformScenario(seed, 5.0).run() for seed in range(3)]
     assert sum(outcome.work["failed attempts"] for outcome in outcomes) > 10

@@ -42,7 +42,7 @@ def random_write(draw, serial, deletes):
     return Put(key(number), b"%d" % serial + bytes(600 if kind > 0.995 else 0))
 
 
-@pytest.mark.parametrize("seed", range(sized(ci=2, drill=60)))
+@pytest.mark.parametrize("seed", range(sized(ci=6, drill=60)))
 def test_scans_equal_the_model_while_the_tree_changes(seed):
     draw, model, world = random_source(seed, "heads"), Model(), new_world(seed, eagerness=0.3)
     options = {
