@@ -7,6 +7,7 @@ import zipfile
 import pytest
 
 from tests.releases.archive import ROOT, run
+from tests.support.slices import full_only
 from tools.version_numbers import current
 
 PROGRAMS = {
@@ -63,7 +64,9 @@ def assert_shows(commit, project, *variables):
     assert shown == {f"{current()} (commit {commit})\n"}
 
 
-@pytest.mark.parametrize("project", [".", "packages/streambus-migrate"])
+@pytest.mark.parametrize(
+    "project", [pytest.param(".", marks=full_only), "packages/streambus-migrate"]
+)
 def test_an_sdist_keeps_the_commit(source, project, tmp_path):
     commit = commit_all(source)
     run("tar", "-xf", build(source / project, "sdist"), cwd=tmp_path)

@@ -2,6 +2,7 @@
 
 from dataclasses import make_dataclass
 from importlib import import_module
+from itertools import cycle, product
 
 import pytest
 from pydantic import SecretStr, create_model
@@ -28,8 +29,9 @@ from streambus_client.errors import (
 )
 from streambus_protocol import ErrorCode
 from tests.client.group.service import KINDS, Service
-from tests.support.slices import full_only
+from tests.support.slices import full_only, sliced
 
+SHELLS = ("blocking", "asyncio")
 Old = make_dataclass("Invoice", [("cents", int)])
 New = make_dataclass("Invoice", [("cents", int), ("currency", str)])
 Retyped = make_dataclass("Invoice", [("cents", str)])
@@ -37,7 +39,8 @@ Login = create_model("Login", password=(SecretStr, ...))
 
 
 @pytest.fixture(
-    params=[(kind, shell) for kind in KINDS for shell in ("blocking", "asyncio")], ids="-".join
+    params=sliced(ci=list(zip(KINDS, cycle(SHELLS))), full=list(product(KINDS, SHELLS))),
+    ids="-".join,
 )
 def service(request, shared_broker, new_topic):
     return Service(shared_broker, new_topic, *request.param)

@@ -8,6 +8,7 @@ import inspect
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import nullcontext, suppress
 from functools import partial
+from itertools import cycle
 
 import anyio
 import pytest
@@ -26,21 +27,28 @@ from tests.client.interrupting import interrupted
 from tests.client.producer.test_transaction_inputs import committed
 from tests.client.producer.test_transactions import OurError, block, values
 from tests.client.stage import until
+from tests.support.slices import full_only
 from tests.support.waiting import wait_until
 
 ALL, ASYNC, BLOCKING = ("blocking", "asyncio"), ("asyncio", "trio"), ("blocking",)
 EVERY = (*ALL, "trio")
 MATRIX = []
+_SKIPPED_IN_CI = cycle(ALL)
 
 
 def case(offset, outcome=None, *, output="", commit="done", shells=ALL, **arguments):
-    """Add a row: the committed offset, the warning or error, and the committed output."""
+    """Add a row: the committed offset, the warning or error, and the committed output.
+
+    The blocking client is generated from the async one, so in CI the two take turns.
+    """
+    skipped = next(_SKIPPED_IN_CI) if shells == ALL else None
 
     def add(program):
         for shell in shells:
             name = "-".join([program.__name__, *map(str, arguments.values()), commit, shell])
             row = partial(program, **arguments), shell, commit, offset, outcome, output
-            MATRIX.append(pytest.param(*row, id=name))
+            marks = full_only if shell == skipped else ()
+            MATRIX.append(pytest.param(*row, id=name, marks=marks))
         return program
 
     return add

@@ -26,9 +26,12 @@ from streambus_client.errors import (
 from tests.client.both import maybe_await, run_on
 from tests.client.group.test_groups import WAIT_S_MAX, fill, group_name
 from tests.client.producer.test_transactions import OurError, values
+from tests.support.slices import full_only
 from tests.support.waiting import wait_until
 
-shells = pytest.mark.parametrize("shell", ["blocking", "asyncio", "trio"])
+shells = pytest.mark.parametrize(
+    "shell", ["blocking", "asyncio", pytest.param("trio", marks=full_only)]
+)
 
 
 class Pipeline:
