@@ -66,7 +66,7 @@ def run_arguments(arguments: Sequence[str]) -> int:
     gc.disable()  # imports create no garbage; enabled again once the broker is ready
     if assignment := os.environ.pop(ASSIGNMENT_VARIABLE, ""):
         return _run_supervised(assignment, arguments)
-    given = vars(flags := _parser().parse_args(arguments, Flags()))
+    given = vars(flags := _parse(arguments))
     path, only_checks = given.pop("config"), given.pop("check_config")
     try:
         loaded = load_config(path, os.environ, given)
@@ -107,7 +107,7 @@ def run_arguments(arguments: Sequence[str]) -> int:
 
 def _reload(arguments: Sequence[str]) -> BrokerConfig:
     """Read the settings with which the command would start now."""
-    given = vars(_parser().parse_args(arguments))
+    given = vars(_parse(arguments))
     del given["check_config"]
     return load_config(given.pop("config"), os.environ, given).config
 
@@ -260,8 +260,18 @@ def _count_items(broker: Broker) -> int:
     return node.state.partition_count + len(node.server.connections) + offsets
 
 
-def _parser() -> FlagParser:
-    """Build a parser with a flag for every setting."""
+def _parse(arguments: Sequence[str]) -> Flags:
+    """Parse the arguments. Only the help and the hint for a wrong flag need every flag defined."""
+    if not any(each.startswith(("-h", "--help")) for each in arguments):
+        named = {each.partition("=")[0] for each in arguments}
+        flags, unknown = _parser(named).parse_known_args(arguments, Flags())
+        if not unknown:
+            return flags
+    return _parser().parse_args(arguments, Flags())
+
+
+def _parser(named: set[str] | None = None) -> FlagParser:
+    """Build a parser with a flag for every setting, or only for those whose flag is ``named``."""
     parser = FlagParser(
         "streambus serve",
         "Run a broker until SIGTERM or SIGINT; a second signal stops it at once. "
@@ -280,6 +290,8 @@ def _parser() -> FlagParser:
         settings[former] = kind, default, spec._replace(help=text)
     for key, (kind, default, spec) in settings.items():
         flag = f"--{key.replace('_', '-')}"
+        if named is not None and named.isdisjoint((flag, f"--no{flag[1:]}")):
+            continue
         if kind is bool:
             parser.options.add_argument(flag, action="store_const", const=True, help=spec.help)
             if default:
