@@ -48,7 +48,9 @@ def test_only_a_sole_waiter_on_the_standard_loop_resumes_at_once(new_loop, names
         signal = EagerSignal()
         tasks = [await waiting(signal, events, name) for name in names]
         notify_in_callback(signal, events)
+        timers = list(signal._waiters.values())
         await asyncio.gather(*tasks)
+        assert all(timer.cancelled() for timer in timers)
 
     events = []
     with asyncio.Runner(loop_factory=new_loop) as runner:

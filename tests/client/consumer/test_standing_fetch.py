@@ -277,6 +277,25 @@ def test_open_transaction_is_not_pushed_and_shows_in_health(commits):
     simulate(scenario, fetch_wait_ms=500)
 
 
+@pytest.mark.parametrize("is_blocked", [False, True])
+def test_open_transaction_does_not_end_the_wait(is_blocked):
+    async def scenario(pair):
+        await pair.stand()
+        session = session_of(pair)
+        standing = session.push
+        assert standing is not None
+        session.connection.account.is_blocked = is_blocked
+        async with pair.producer.transaction() as transaction:
+            await transaction.send("t", b"inside")
+            await transaction._client._flush(None)
+            assert session.due
+            assert session.push is standing
+            session.connection.account.is_blocked = False
+        assert await pair.read() == [b"inside"]
+
+    simulate(scenario)
+
+
 def test_lost_leadership_ends_the_wait():
     async def scenario(pair):
         await pair.stand()

@@ -5,6 +5,7 @@ Rules:
 - A push carries one partition's new batches, if they are small, and advances its fetch offset.
 - Anything else ends the wait, and the fetch loop responds. So errors, backlogs, slow readers, a
   busy broker and changed permissions are handled there alone.
+- Records that are not readable yet, such as those of an open transaction, do not end the wait.
 - A push reads through `Reader.read_partition`, like every response.
 - A push takes a turn of the scheduler only if other flows wait, or are woken with it.
 """
@@ -32,6 +33,9 @@ class WaitingFetch(Protocol):
 
     def wake(self) -> None:
         """End the wait, and respond."""
+
+    def is_satisfied(self, partition_id: int) -> bool:
+        """Whether a partition has readable records."""
 
     def refuse(self, entry: CachedPartition, result: FetchedPartition) -> None:
         """Respond with the error or redirection of the only due partition."""
@@ -76,7 +80,8 @@ class StandingFetch(Wait):
         scheduler = connection.server.scheduler
         needs_turn = scheduler.waiting_count > 0 or self._reader.shared_read is not None
         if not self._may_push() or (needs_turn and not scheduler.begin(connection.flow)):
-            fetch.wake()
+            if self._has_readable(fetch):
+                fetch.wake()
             return
         try:
             goes_on = self._push(fetch)
@@ -97,6 +102,10 @@ class StandingFetch(Wait):
         is_slow = connection.account.is_blocked or self._node.server.memory.is_tight
         return is_allowed and not is_slow and len(session.due) == 1
 
+    def _has_readable(self, fetch: WaitingFetch) -> bool:
+        logs = (entry.log for entry in self._session.due)
+        return any(log is None or fetch.is_satisfied(log.partition_id) for log in logs)
+
     def _push(self, fetch: WaitingFetch) -> bool:
         """Read and send the due partition; return whether the request may go on waiting."""
         session = self._session
@@ -115,7 +124,7 @@ class StandingFetch(Wait):
             fetch.refuse(entry, result)
             return False
         if not batches:
-            return False
+            return not self._has_readable(fetch)
         if next_offset < 0:
             next_offset = offset_after(batches)
         push = entry.slot, end, start, next_offset, batches

@@ -80,7 +80,7 @@ class AsyncRunner:
     def check_open(self) -> None:
         """Bind to the loop on first use; reject calls if closed or from another loop or process."""
         if self.closed:
-            raise ClientClosedError(f"this {self._name} is closed")
+            self.check_still_open()
         loop = current_loop()
         if self.home is None:
             reset_if_forked()
@@ -94,6 +94,11 @@ class AsyncRunner:
             raise ClientClosedError(
                 f"this {self._name} was opened in another event loop: open one in each"
             )
+
+    def check_still_open(self) -> None:
+        """Repeat `check_open` within a call, whose loop and process cannot have changed."""
+        if self.closed:
+            raise ClientClosedError(f"this {self._name} is closed")
 
     def is_inherited(self) -> bool:
         """Whether another process has opened the client, and so owns its sockets and records."""

@@ -57,7 +57,9 @@ class EagerSignal(Signal):
         ):
             self.notify()
             return
+        timer = waiters[waiter]
         try:
+            waiters[waiter] = None  # the timer is cancelled below, so the task need not do it first
             waiter.remove_done_callback(waiter.resume)
             waiter.set_result(True)
             waiter.context.run(waiter.resume, waiter)
@@ -67,3 +69,6 @@ class EagerSignal(Signal):
                 waiter.add_done_callback(waiter.resume, context=waiter.context)
                 self.notify()
             raise
+        finally:
+            if timer is not None:
+                timer.cancel()

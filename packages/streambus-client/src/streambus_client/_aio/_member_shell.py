@@ -102,11 +102,13 @@ class AsyncMemberShell(AsyncMemberClient, AsyncConsumerAliases):
     async def _take_and_prefetch(
         self, group: GroupCore, take: Callable[[float], T], timeout: float | None
     ) -> T:
-        group.membership.on_poll(self._session.clock())  # a program that waits here is not stalled
+        now = self._session.clock()
+        group.membership.on_poll(now)  # a program that waits here is not stalled
         group.sync_positions()
         if self._core.fetcher.has_records() and self._core.fetcher.should_prefetch(timeout):
             await self._send_fetches()
-        return self._take(group, take, self._session.clock())  # no later await: it may be cancelled
+            now = self._session.clock()
+        return self._take(group, take, now)  # no later await: it may be cancelled
 
     def _take(self, group: GroupCore, take: Callable[[float], T], now: float) -> T:
         """Take records; if a signal handler raises meanwhile, they are delivered again."""

@@ -32,7 +32,7 @@ class Signal:
 
     def __init__(self, lock: AbstractContextManager[object] = _NO_LOCK) -> None:
         self.lock = lock
-        self._waiters: dict[asyncio.Future[bool], None] = {}
+        self._waiters: dict[asyncio.Future[bool], asyncio.TimerHandle | None] = {}
         self._event: anyio.Event | None = None  # used on event loops other than asyncio
 
     @classmethod
@@ -62,13 +62,13 @@ class Signal:
         except RuntimeError:
             return await self._wait_with_anyio(timeout_s)
         waiter = self._new_waiter(loop)
-        self._waiters[waiter] = None
-        timer = None if timeout_s is None else loop.call_later(timeout_s, _time_out, waiter)
+        self._waiters[waiter] = (
+            None if timeout_s is None else loop.call_later(timeout_s, _time_out, waiter)
+        )
         try:
             return await waiter
         finally:
-            self._waiters.pop(waiter, None)
-            if timer is not None:
+            if (timer := self._waiters.pop(waiter, None)) is not None:
                 timer.cancel()
 
     def wait_once(self) -> Awaitable[bool]:
