@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from contextlib import aclosing
-from dataclasses import field
+from dataclasses import dataclass, field
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -21,7 +21,6 @@ from streambus_broker.backup.format import (
 )
 from streambus_broker.backup.plan import NEWEST_MS, MissingRecordsError, RestorePlanner
 from streambus_broker.backup.retention import is_piece_needed
-from streambus_broker.config.fast_dataclass import dataclass
 from streambus_broker.controller.backup import format_restore_point
 from streambus_broker.objects.damage import MARKERS_MAX
 from streambus_broker.objects.overlap import Budget, in_order, overlap

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
@@ -17,7 +18,6 @@ from streambus_broker.config.addresses import (
     problem_of,
     split_address,
 )
-from streambus_broker.config.fast_dataclass import dataclass
 from streambus_broker.config.listeners import (
     DEFAULT,
     HTTP,

@@ -7,10 +7,9 @@ a Kafka name.
 from __future__ import annotations
 
 import re
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from typing import Any
 
-from streambus_broker.config.fast_dataclass import dataclass
 from streambus_broker.config.features import Feature
 from streambus_broker.config.table import (
     DAY_MS,

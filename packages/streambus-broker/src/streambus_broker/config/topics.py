@@ -9,10 +9,10 @@ from __future__ import annotations
 import dataclasses
 import math
 import re
+from dataclasses import dataclass
 from functools import lru_cache
 from typing import TYPE_CHECKING, Self
 
-from streambus_broker.config.fast_dataclass import dataclass
 from streambus_broker.config.features import Feature
 from streambus_broker.config.table import (
     DAY_MS,

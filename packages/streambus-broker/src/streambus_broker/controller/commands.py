@@ -11,12 +11,11 @@ feature's level (`cluster_version`).
 
 from __future__ import annotations
 
-from dataclasses import field, fields
+from dataclasses import dataclass, field, fields
 from typing import TYPE_CHECKING, Any, TypeVar, dataclass_transform
 
 import msgpack
 
-from streambus_broker.config.fast_dataclass import dataclass
 from streambus_broker.config.features import Feature
 from streambus_broker.config.scoped import SETTING_LEVELS
 from streambus_protocol import pack_value

@@ -6,9 +6,9 @@ quotas. Each broker enforces a quota separately.
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from streambus_broker.config.fast_dataclass import dataclass
 from streambus_broker.config.table import INT64_MAX, parse_setting, setting, settings_of
 from streambus_broker.controller.client_quotas import altered
 from streambus_broker.controller.grants import ADMIN, ROLE, check_grantee

@@ -5,12 +5,11 @@ New fields are appended and have defaults, so that a newer broker can read older
 
 from __future__ import annotations
 
-from dataclasses import field
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Self
 
 import msgpack
 
-from streambus_broker.config.fast_dataclass import dataclass
 from streambus_broker.config.topics import TIER_SETTINGS
 from streambus_broker.controller.link_records import PROMOTED, MirrorRecord
 from streambus_protocol import NamedTuple

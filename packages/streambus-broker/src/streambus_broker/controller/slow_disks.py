@@ -7,9 +7,9 @@ the other hosts, so no disk is slow while most disks are.
 from __future__ import annotations
 
 import math
+from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from streambus_broker.config.fast_dataclass import dataclass
 from streambus_broker.median import median_high
 
 if TYPE_CHECKING:

@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-from dataclasses import field, fields, replace
+from dataclasses import dataclass, field, fields, replace
 from typing import TYPE_CHECKING, Any
 
-from streambus_broker.config.fast_dataclass import dataclass
 from streambus_broker.config.features import Feature
 from streambus_broker.config.processes import is_process, split_node_id
 from streambus_broker.controller import election, placement

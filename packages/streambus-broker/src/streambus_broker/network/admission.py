@@ -11,9 +11,7 @@ The other slots remain protected: one address cannot lock out all clients.
 from __future__ import annotations
 
 from collections import Counter
-from dataclasses import field
-
-from streambus_broker.config.fast_dataclass import dataclass
+from dataclasses import dataclass, field
 
 PEER_CONNECTIONS = 16
 """The reserve of connections for each other broker."""

@@ -11,9 +11,9 @@ Rules:
 from __future__ import annotations
 
 from collections import Counter
+from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from streambus_broker.config.fast_dataclass import dataclass
 from streambus_protocol import ErrorCode, NamedTuple
 
 if TYPE_CHECKING:
