@@ -309,14 +309,14 @@ from streambus_protocol._messages.queues import (
     RedrivenPartition,
     RedriveQueueRequest,
     RedriveQueueResponse,
-    ReserveMemberRequest,
-    ReserveMemberResponse,
     WriteDeadLettersRequest,
     WriteQueueStateRequest,
     WriteQueueStateResponse,
     claim_checksum,
     retry_batch_max,
 )
+from streambus_protocol._messages.queues import ReserveMemberRequest as ReserveMemberRequest
+from streambus_protocol._messages.queues import ReserveMemberResponse as ReserveMemberResponse
 from streambus_protocol._messages.refusals import MissingGrant
 from streambus_protocol._messages.status import (
     ActivitySample,
@@ -331,14 +331,10 @@ from streambus_protocol._messages.status import (
     PartitionPlacement,
     replication_problem,
 )
-from streambus_protocol._messages.tiering import (
-    TieredPartition,
-    TierProgressRequest,
-    TierReplicaRequest,
-    TierReplicaResponse,
-    TierRequest,
-    TierResponse,
-)
+from streambus_protocol._messages.tiering import TieredPartition, TierRequest, TierResponse
+from streambus_protocol._messages.tiering import TierProgressRequest as TierProgressRequest
+from streambus_protocol._messages.tiering import TierReplicaRequest as TierReplicaRequest
+from streambus_protocol._messages.tiering import TierReplicaResponse as TierReplicaResponse
 from streambus_protocol._messages.transactions import (
     TRANSACTIONS_PER_PRODUCER,
     AbortTransactionRequest,
@@ -734,8 +730,6 @@ __all__ = [
     "ReplicaPosition",
     "ReplicaProgress",
     "ReplicaProgressRequest",
-    "ReserveMemberRequest",
-    "ReserveMemberResponse",
     "RestoreRequest",
     "RestoreResponse",
     "RevokeCertificatesRequest",
@@ -748,9 +742,6 @@ __all__ = [
     "SetReplicationFactorResponse",
     "SilenceTimer",
     "SourceTopic",
-    "TierProgressRequest",
-    "TierReplicaRequest",
-    "TierReplicaResponse",
     "TierRequest",
     "TierResponse",
     "TieredPartition",

@@ -11,12 +11,12 @@ from contextlib import AbstractContextManager, nullcontext
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from streambus_broker.errors import RefusedError
+from streambus_broker.network.api_versions import VERSIONS_MAX
 from streambus_broker.network.calls import PAUSE_MS_MAX, Call
 from streambus_broker.network.connection import Connection
 from streambus_broker.requests.meters import CHANGES
 from streambus_broker.requests.pipeline import WRITER_PAUSE_MS_MAX
 from streambus_protocol import (
-    APIS,
     ApiKey,
     ErrorCode,
     FetchResponse,
@@ -51,7 +51,7 @@ class _LocalCall(Call):
 
     def __init__(self, connection: LocalConnection, request: tuple[Any, ...]) -> None:
         api = api_of(type(request)).key
-        super().__init__(connection, api, APIS[api].version_max, 0, b"", _encode_for_size)
+        super().__init__(connection, api, VERSIONS_MAX[api], 0, b"", _encode_for_size)
         self.found: Any = None
         self._request = request
         self._size_bytes = 0

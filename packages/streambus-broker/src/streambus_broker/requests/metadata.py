@@ -11,6 +11,7 @@ from streambus_broker._version import __version__
 from streambus_broker.config.listeners import INTER_BROKER
 from streambus_broker.controller.acl_checks import is_allowed
 from streambus_broker.errors import RefusedError
+from streambus_broker.network.api_versions import VERSIONS_MAX
 from streambus_broker.network.calls import TimeSlice
 from streambus_broker.network.duplicate_entries import check_duplicates
 from streambus_broker.network.lineage import is_successor
@@ -19,6 +20,7 @@ from streambus_broker.network.refusals import Refusal
 from streambus_broker.network.steps import Steps, collect_in_steps
 from streambus_broker.security.principal import BROKER
 from streambus_protocol import (
+    APIS,
     COORDINATION_TOPIC,
     ApiRange,
     BrokerInfo,
@@ -29,7 +31,6 @@ from streambus_protocol import (
     MetadataResponse,
     PartitionInfo,
     TopicInfo,
-    supported_ranges,
 )
 
 if TYPE_CHECKING:
@@ -132,7 +133,9 @@ class MetadataApi:
         if not self._ranges:
             routes = self._node.server.routes
             self._ranges = tuple(
-                each for each in supported_ranges() if each.api << 8 | each.version_max in routes
+                ApiRange(key, APIS[key].version_min, version_max)
+                for key, version_max in VERSIONS_MAX.items()
+                if key << 8 | version_max in routes
             )
         return self._ranges
 

@@ -28,6 +28,7 @@ from streambus_broker.clocks import perf_counter
 from streambus_broker.controller.quotas import HANDLER
 from streambus_broker.errors import RefusedError, UncertainError
 from streambus_broker.network.abandonment import start_change
+from streambus_broker.network.api_versions import VERSIONS_MAX
 from streambus_broker.network.calls import (
     DEFERRED,
     Call,
@@ -173,7 +174,7 @@ class Pipeline:
             serve = self._build_handler(row)
             if row.fast_path is not None:
                 serve = row.fast_path(serve)
-            for version in range(APIS[row.api].version_min, APIS[row.api].version_max + 1):
+            for version in range(APIS[row.api].version_min, VERSIONS_MAX[row.api] + 1):
                 route = Route(row.api, version, serve, stats, is_urgent=row.is_urgent)
                 server.routes[row.api << 8 | version] = route
 

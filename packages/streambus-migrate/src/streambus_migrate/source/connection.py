@@ -15,6 +15,7 @@ from collections import deque
 from typing import TYPE_CHECKING, Any
 
 from streambus_migrate.errors import SourceLoginError, SourceLostError, SourceTooOldError
+from streambus_migrate.source.api_versions import VERSIONS_MAX
 from streambus_protocol import SilenceTimer, Transfer, kafka, unacknowledged_bytes
 from streambus_protocol.kafka.messages.api_versions import ApiVersionsRequest
 from streambus_protocol.kafka.messages.sasl_authenticate import SaslAuthenticateRequest
@@ -234,9 +235,9 @@ class KafkaConnection:
             if response.error_code == kafka.KafkaErrorCode.NONE:
                 break
         for remote in response.api_keys:
-            local = kafka.APIS.get(remote.api_key)
-            if local is not None:
-                newest = min(remote.max_version, local.version_max)
+            if remote.api_key in VERSIONS_MAX:
+                local = kafka.APIS[remote.api_key]
+                newest = min(remote.max_version, VERSIONS_MAX[remote.api_key])
                 if newest >= max(remote.min_version, local.version_min):
                     self._versions[remote.api_key] = newest
 
