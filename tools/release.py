@@ -1,7 +1,8 @@
 """Prepare a release, or begin the next one: ``hatch run release 0.8.0``, then ``0.9.0.dev0``.
 
-Both set the version everywhere. A release also dates the changelog, and stores its sample data and
-public surface in ``tests/releases/VERSION``. Nothing is committed, and a failure changes no file.
+Both set the version everywhere. A release also dates the changelog, and stores its sample data, its
+public surface and the names that its packages import from each other in ``tests/releases/VERSION``.
+Nothing is committed, and a failure changes no file.
 """
 
 from __future__ import annotations

@@ -29,10 +29,10 @@ def semver(version: str) -> str:
 def sibling_range(version: str) -> str:
     """The versions of its siblings that a distribution works with.
 
-    Siblings share internal names, which only a patch release must keep.
+    A release accepts all later ones, which keep the names in its ``siblings.json``. No snapshot has
+    the names that a development version uses, so it accepts only its own version.
     """
-    major, minor, *_ = version.split(".")
-    return f"=={version}" if "dev" in version else f">={version},<{major}.{int(minor) + 1}"
+    return f"=={version}" if "dev" in version else f">={version}"
 
 
 def changes(version: str) -> dict[Path, str]:

@@ -5,12 +5,13 @@ import json
 import shutil
 import subprocess
 import sys
+import sysconfig
 import tarfile
 from pathlib import Path
 
 import pytest
 
-from tests.repository.conftest import ROOT, shared_folder
+from tests.repository.conftest import DISTRIBUTIONS, ROOT, shared_folder
 from tests.repository.test_distributions import UV, run
 
 FOLDER = Path(__file__).parent
@@ -50,13 +51,37 @@ def installed(commit, folder, *more, extras=""):
 
     The commit's files stay in ``folder / "source"``.
     """
+    return installed_from(_source_of(commit, folder), folder, *more, extras=extras)
+
+
+def _source_of(commit, folder):
     git = shutil.which("git")
     packed = git and subprocess.run([git, "archive", commit], cwd=ROOT, capture_output=True)
     if not packed or packed.returncode:
         pytest.skip(f"this clone does not reach back to commit {commit}: fetch its whole history")
     (folder / "source").mkdir()
     subprocess.run(["tar", "-x", "-C", folder / "source"], input=packed.stdout, check=True)
-    return installed_from(folder / "source", folder, *more, extras=extras)
+    return folder / "source"
+
+
+def installed_beside(commit, members, folder):
+    """Install some packages of a commit beside today's others, and return the interpreter.
+
+    Other libraries come from this environment. The siblings' ranges are ignored, because releases
+    up to 0.10.0 have an upper bound, and a development version accepts only itself.
+    """
+    source, wheels = _source_of(commit, folder), folder / "wheels"
+    for name in DISTRIBUTIONS:
+        is_kept = name.removeprefix("streambus-") in members
+        package = (source if is_kept else ROOT) / "packages" / name
+        run(sys.executable, "-m", "hatchling", "build", "-t", "wheel", "-d", wheels, cwd=package)
+    python = folder / "venv/bin/python"
+    run(*UV, "venv", "--quiet", "--python", sys.executable, folder / "venv", cwd=folder)
+    flags = "--quiet", "--no-deps", "--compile-bytecode", "--python", python
+    run(*UV, "pip", "install", *flags, *wheels.iterdir(), cwd=folder, timeout=600)
+    [site] = folder.glob("venv/lib/*/site-packages")
+    (site / "libraries.pth").write_text(sysconfig.get_path("purelib"))
+    return python
 
 
 def installed_from(source, folder, *more, extras=""):

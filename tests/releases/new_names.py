@@ -29,7 +29,7 @@ def promised(today, snapshots, chosen):
     released, undecided = set(), []
     for snapshot in snapshots:
         for name, facts in snapshot["python"].items():
-            released |= {name, *(_path(name, fact) for fact in facts)}
+            released |= {name, *(path_of(name, fact) for fact in facts)}
 
     def is_public(path):
         if path in released:
@@ -41,15 +41,15 @@ def promised(today, snapshots, chosen):
         return False
 
     python = {
-        name: [fact for fact in facts if is_public(_path(name, fact))]
+        name: [fact for fact in facts if is_public(path_of(name, fact))]
         for name, facts in today["python"].items()
         if is_public(name)
     }
-    paths = {*python, *(_path(name, fact) for name, facts in python.items() for fact in facts)}
+    paths = {*python, *(path_of(name, fact) for name, facts in python.items() for fact in facts)}
     calls = {path: signature for path, signature in today["calls"].items() if path in paths}
     return today | {"python": python, "calls": calls}, undecided
 
 
-def _path(name, fact):
+def path_of(name, fact):
     """The member that a fact describes; a fact such as ``is Error`` describes the class itself."""
     return name if fact.startswith("is ") else f"{name}.{re.split(r'[=[]', fact)[0]}"

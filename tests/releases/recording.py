@@ -1,4 +1,4 @@
-"""Stores the sample data and the public surface of the working tree, for `tools.release`."""
+"""Stores the sample data, surface and siblings' names of the working tree, for `tools.release`."""
 
 import shutil
 import subprocess
@@ -7,7 +7,7 @@ import tarfile
 import tempfile
 from pathlib import Path
 
-from tests.releases import archive, new_names, positions, samples, surface
+from tests.releases import archive, new_names, positions, samples, siblings, surface
 
 
 def anonymous(member):
@@ -61,7 +61,9 @@ def record(target):
             "urllib3",
         )
         python = archive.installed_from(archive.ROOT, folder, *libraries, extras=extras)
-        surface.write(promised_surface(python), target)
+        public = promised_surface(python)
+        surface.write(public, target)
+        surface.write(siblings.observe(python, archive.ROOT, public), target, siblings.FILE_NAME)
         subprocess.run([python, "-P", samples.__file__, folder / "written"], check=True)
         pack(folder / "written", target)
         record_positions(python, target)

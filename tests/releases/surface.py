@@ -10,6 +10,7 @@ import json
 import os
 import subprocess
 import tempfile
+from functools import cache
 from pathlib import Path
 
 import griffe
@@ -30,14 +31,14 @@ def snapshots():
     return {file.parent.name: json.loads(file.read_text()) for file in files}
 
 
-def write(surface, folder):
-    """Write ``folder/surface.json``, with one line for each name."""
+def write(surface, folder, file_name=FILE_NAME):
+    """Write a surface into a folder, with one line for each name."""
     sections = []
     for section, names in surface.items():
         lines = [f'"{name}":{json.dumps(x, separators=(",", ":"))}' for name, x in names.items()]
         sections.append(f'"{section}":{{\n' + ",\n".join(lines) + "\n}")
     folder.mkdir(parents=True, exist_ok=True)
-    (folder / FILE_NAME).write_text("{" + ",\n".join(sections) + "}\n")
+    (folder / file_name).write_text("{" + ",\n".join(sections) + "}\n")
 
 
 def observe(python, source):
@@ -54,7 +55,16 @@ def observe(python, source):
         if probe.returncode:
             log.seek(0)
             raise RuntimeError(f"the probe failed:\n{log.read()[-4000:]}")
-    surface = json.loads(output)
+    return _completed(json.loads(output), code)
+
+
+def describe(python, source, names):
+    """Return the sections python and calls for those of the dotted names that exist."""
+    command = [Path(python).absolute(), "-P", PROBE, *sorted(names)]
+    return _completed(json.loads(subprocess.check_output(command)), _load(source))
+
+
+def _completed(surface, code):
     surface["python"], calls = _python_api(surface["python"], code)
     facts = {
         section: {name: sorted(set(names[name])) for name in sorted(names)}
@@ -63,6 +73,7 @@ def observe(python, source):
     return facts | {"calls": dict(sorted(calls.items()))}
 
 
+@cache
 def _load(source):
     paths = sorted(Path(source).glob("packages/*/src"))
     loader = griffe.GriffeLoader(search_paths=paths, allow_inspection=False, store_source=False)

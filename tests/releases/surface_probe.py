@@ -2,6 +2,7 @@
 
 `surface` runs this file as a script, also with the interpreters of releases. So it uses only the
 standard library and public names. The result is JSON on stdout; `surface` describes its form.
+With dotted names as arguments, it describes only those, whether or not they are public.
 """
 
 import contextlib
@@ -80,8 +81,30 @@ def constructor(kind):
     return [(each.name, each.kind.name, each.default is not each.empty) for each in parameters]
 
 
+def described(thing):
+    """The facts about an object that are only visible at run time. Griffe adds the rest."""
+    entry = {"facts": []}
+    is_defined = inspect.isclass(thing) or inspect.isfunction(thing)
+    if not (is_defined and thing.__module__.startswith("streambus_")):
+        return entry
+    entry["source"] = f"{thing.__module__}.{thing.__qualname__}"
+    if not inspect.isclass(thing):
+        return entry
+    if issubclass(thing, enum.Enum):
+        entry["facts"] += [f"{key}={x.value}" for key, x in thing.__members__.items()]
+    else:
+        entry["constructor"] = constructor(thing)
+    if issubclass(thing, BaseException):
+        entry["facts"] += [f"is {base.__name__}" for base in thing.__mro__[1:-3]]
+    if issubclass(thing, tuple):
+        entry["facts"] += [f"{name}[{at}]" for at, name in enumerate(thing._fields)]
+    if dataclasses.is_dataclass(thing):
+        entry["facts"].append("is dataclass")
+    return entry
+
+
 def python_names():
-    """Each public name with the facts that are only visible at run time. Griffe adds the rest."""
+    """Each public name with its facts."""
     found = {}
     for module in public_modules():
         own = [
@@ -90,24 +113,18 @@ def python_names():
             if name[0] != "_" and getattr(thing, "__module__", "") == module.__name__
         ]
         for name in getattr(module, "__all__", own):
-            thing = getattr(module, name)
-            entry = found[f"{module.__name__}.{name}"] = {"facts": []}
-            is_defined = inspect.isclass(thing) or inspect.isfunction(thing)
-            if not (is_defined and thing.__module__.startswith("streambus_")):
-                continue
-            entry["source"] = f"{thing.__module__}.{thing.__qualname__}"
-            if not inspect.isclass(thing):
-                continue
-            if issubclass(thing, enum.Enum):
-                entry["facts"] += [f"{key}={x.value}" for key, x in thing.__members__.items()]
-            else:
-                entry["constructor"] = constructor(thing)
-            if issubclass(thing, BaseException):
-                entry["facts"] += [f"is {base.__name__}" for base in thing.__mro__[1:-3]]
-            if issubclass(thing, tuple):
-                entry["facts"] += [f"{name}[{at}]" for at, name in enumerate(thing._fields)]
-            if dataclasses.is_dataclass(thing):
-                entry["facts"].append("is dataclass")
+            found[f"{module.__name__}.{name}"] = described(getattr(module, name))
+    return found
+
+
+def chosen_names(paths):
+    """The facts of each path that names an existing module, or a global of a module."""
+    found = {}
+    for path in paths:
+        with contextlib.suppress(ImportError, AttributeError):
+            parent = path.rpartition(".")[0]
+            if not parent or inspect.ismodule(pkgutil.resolve_name(parent)):
+                found[path] = described(pkgutil.resolve_name(path))
     return found
 
 
@@ -256,6 +273,8 @@ def outputs():
     return found
 
 
-if __name__ == "__main__":
+if __name__ == "__main__" and sys.argv[1:]:
+    json.dump({"python": chosen_names(sys.argv[1:])}, sys.stdout)
+elif __name__ == "__main__":
     surface = {"python": python_names(), "settings": settings(), "commands": commands()}
     json.dump(surface | outputs(), sys.stdout)

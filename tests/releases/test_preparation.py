@@ -16,10 +16,14 @@ def test_every_file_states_the_current_version():
 
 
 @pytest.mark.parametrize(
-    ("version", "accepted"), [("7.9.1", ["7.9.1", "7.9.2"]), ("7.10.0.dev0", ["7.10.0.dev0"])]
+    ("version", "accepted"),
+    [
+        ("7.9.1", ["7.9.1", "7.9.2", "7.10.0.dev0", "7.10.0", "8.0.0"]),
+        ("7.10.0.dev0", ["7.10.0.dev0"]),
+    ],
 )
-def test_siblings_of_other_releases_are_refused(version, accepted):
-    candidates = ["0.1.0", "7.9.0", "7.9.1", "7.9.2", "7.10.0.dev0", "7.10.0"]
+def test_a_release_accepts_later_siblings_and_a_development_version_only_its_own(version, accepted):
+    candidates = ["0.1.0", "7.9.0", "7.9.1", "7.9.2", "7.10.0.dev0", "7.10.0", "8.0.0"]
     siblings = [
         Requirement(each)
         for file, text in version_numbers.changes(version).items()

@@ -1,4 +1,4 @@
-"""Today's code keeps the public surface of every release."""
+"""Today's code keeps the public surface of every release, and the names that its siblings use."""
 
 import copy
 import json
@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.releases import archive, siblings
 from tests.releases.surface import FILE_NAME, breaks, observe
 
 HERE = Path(__file__).parent
@@ -41,6 +42,43 @@ def test_surface_of_every_release_is_kept(today):
             assert rest != found, f"{pattern} is no contradiction any more"
             found = rest
         assert not found, f"programs of {release} would break:\n" + "\n".join(found)
+
+
+def test_names_that_released_siblings_import_are_kept():
+    stored = siblings.snapshots()
+    assert archive.LATEST in stored
+    for release, names in stored.items():
+        found = siblings.breaks(names, sys.executable, HERE.parents[1])
+        assert not found, f"packages of {release} would break:\n" + "\n".join(found)
+
+
+def test_a_missing_or_changed_internal_name_is_a_break():
+    timer = "streambus_protocol.SilenceTimer"
+    function = "streambus_protocol.find_group_behind"
+    names = {
+        "python": {"streambus_client.gone.name": [], timer: ["gone"], function: []},
+        "calls": {function: ["*"]},
+    }
+    assert siblings.breaks(names, sys.executable, HERE.parents[1])[:3] == [
+        "python: streambus_client.gone.name: is gone",
+        f"python: {timer}: lost gone",
+        f"calls: {function}: lost parameter *",
+    ]
+
+
+def test_every_form_of_import_from_a_sibling_is_found():
+    source = """
+import os, streambus_b.inner, streambus_c as c
+from streambus_a.own import mine
+from streambus_b import module as renamed
+def f(thing):
+    from streambus_b import late
+    return renamed.g(flag=c.X), streambus_b.inner.h, thing.member, os.sep
+"""
+    names, members = siblings.uses(source, "streambus_a")
+    in_b = {f"streambus_b.{each}" for each in ("inner", "inner.h", "module", "module.g", "late")}
+    assert names == {*in_b, "streambus_c", "streambus_c.X"}
+    assert {"flag", "member"} <= members
 
 
 @pytest.mark.parametrize(

@@ -67,9 +67,9 @@ def prepare(folder, surface, is_slice=False, today=ROOT):
     return tests
 
 
-def run(folder, tests, expected, arguments, run_expected=True):
+def run(folder, tests, expected, arguments, run_expected=True, python=sys.executable):
     """Return pytest's exit status. An expected failure that passes is an error."""
     plan = {"tests": list(tests), "expected": expected, "run_expected": run_expected}
     (folder / f"{_PLUGIN}.json").write_text(json.dumps(plan))
     shutil.copy(HERE / "plugin.py", folder / f"{_PLUGIN}.py")
-    return subprocess.call([sys.executable, "-m", "pytest", "-p", _PLUGIN, *arguments], cwd=folder)
+    return subprocess.call([python, "-m", "pytest", "-p", _PLUGIN, *arguments], cwd=folder)

@@ -7,6 +7,7 @@ import sys
 from typing import TYPE_CHECKING, TypeAlias
 
 from streambus_client.errors import InputError
+from streambus_client.runtime.system import fsync as fsync  # 0.10.0's siblings import it here
 
 if TYPE_CHECKING:
     from collections.abc import Generator

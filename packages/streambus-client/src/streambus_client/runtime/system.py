@@ -534,7 +534,7 @@ def prepare_child() -> None:
         faulthandler.register(signal.SIGVTALRM, 2, chain=True)
 
 
-def die_with_parent(lifeline: int) -> None:
+def die_with_parent(lifeline_fd: int) -> None:
     """Kill this process group when the parent's end of the lifeline closes.
 
     Linux and Windows do that themselves, so code that holds the GIL cannot delay it. Unlike
@@ -542,7 +542,7 @@ def die_with_parent(lifeline: int) -> None:
     """
     if sys.platform == "win32":
         try:
-            with _job("OpenJobObjectW", lifeline, _JOB_ASSIGN_PROCESS, False) as job:
+            with _job("OpenJobObjectW", lifeline_fd, _JOB_ASSIGN_PROCESS, False) as job:
                 _kernel("AssignProcessToJobObject", job, _kernel("GetCurrentProcess"))
         except FileNotFoundError:  # the parent has ended already
             os._exit(1)
@@ -552,14 +552,14 @@ def die_with_parent(lifeline: int) -> None:
     import threading
 
     def kill_if_closed(timeout_s: float | None) -> None:
-        if wait_readable([lifeline], timeout_s):
+        if wait_readable([lifeline_fd], timeout_s):
             os.killpg(0, signal.SIGKILL)
 
-    os.set_inheritable(lifeline, False)
+    os.set_inheritable(lifeline_fd, False)
     if hasattr(fcntl, "F_SETSIG"):
-        fcntl.fcntl(lifeline, fcntl.F_SETOWN, -os.getpgrp())
-        fcntl.fcntl(lifeline, fcntl.F_SETSIG, signal.SIGKILL)
-        fcntl.fcntl(lifeline, fcntl.F_SETFL, os.O_ASYNC)
+        fcntl.fcntl(lifeline_fd, fcntl.F_SETOWN, -os.getpgrp())
+        fcntl.fcntl(lifeline_fd, fcntl.F_SETSIG, signal.SIGKILL)
+        fcntl.fcntl(lifeline_fd, fcntl.F_SETFL, os.O_ASYNC)
         kill_if_closed(0)
     else:
         threading.Thread(target=kill_if_closed, args=(None,), daemon=True).start()
