@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import runpy
 import tomllib
 from pathlib import Path
@@ -10,6 +11,17 @@ from typing import Any
 from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 from hatchling.metadata.plugin.interface import MetadataHookInterface
 from packaging.requirements import Requirement
+
+
+def for_index(readme: str) -> str:
+    """Replace each relative link, which a package index would break, by its text and path."""
+
+    def in_words(link: re.Match[str]) -> str:
+        text, path = link.groups()
+        return f"`{path}`" if text.strip("`") == path else f"{text} (`{path}`)"
+
+    readme = re.sub(r"!?\[([^]]*)\]\((?!https?:)([^)#]+)[^)]*\)", in_words, readme)
+    return f"{readme}\nThe paths on this page are those of StreamBus's repository.\n"
 
 
 class BundleBuild(BuildHookInterface):
@@ -65,6 +77,8 @@ class BundleMetadata(MetadataHookInterface):
 
         version_file = packages / "streambus-broker/src/streambus_broker/_version.py"
         metadata["version"] = runpy.run_path(str(version_file))["__version__"]
+        readme = Path(self.root, "README.md").read_text(encoding="utf-8")
+        metadata["readme"] = {"content-type": "text/markdown", "text": for_index(readme)}
         metadata["dependencies"] = sorted(dependencies)
         metadata["optional-dependencies"] = {name: sorted(each) for name, each in extras.items()}
         metadata["scripts"] = scripts

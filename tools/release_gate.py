@@ -44,6 +44,9 @@ STEPS = {
     "last-release": """
         "$HATCH" run test-release -n 4 --dist worksteal -m "not real_time"
         "$HATCH" run test-release --tier real-time""",
+    "separate": """
+        "$HATCH" run test-release --keep applications -n 4 --dist worksteal -m "not real_time"
+        "$HATCH" run test-release --keep client -n 4 --dist worksteal -m 'not real_time'""",
     # The newest Python skips these tests, because the counts are those of CPython 3.11.
     "ledger": '"$HATCH" run pytest tests/repository/test_bench_ledger.py $JUNIT',
     "mutants": '"$HATCH" run mutants all',
@@ -52,9 +55,11 @@ STEPS = {
     "kafka": '"$HATCH" run kafka:test -n 3 --dist loadfile $JUNIT',
     "manifests": '"$HATCH" run kubernetes:test $JUNIT',
     "kubernetes": '"$HATCH" run kubernetes:cluster $JUNIT',
-    "wheels": """
-        "$HATCH" run wheels
-        STREAMBUS_TEST_INSTALLS=1 "$HATCH" run pytest tests/releases/test_installs.py $JUNIT""",
+    "wheels": '"$HATCH" run wheels',
+    "dist": """rm -rf "$REPORTS/dist"
+        "$HATCH" run dist:build --stand-in-base $REPORTS/dist""",
+    "installs": """export STREAMBUS_TEST_INSTALLS="$PWD/$REPORTS/dist"
+        "$HATCH" run pytest tests/releases/test_installs.py $JUNIT""",
     "macos": '"$HATCH" run macos -m pytest -n 4 --dist worksteal --tier fast $JUNIT',
     "windows-demo": f"{_WINDOWS} -m streambus_client demo",
     "windows": f"{_WINDOWS_TESTS} tests/systems tests/broker/lifecycle/test_development_broker.py",

@@ -1,8 +1,12 @@
-"""Each way to install runs the tour outside the checkout. The gate's step `wheels` runs this."""
+"""Each way to install runs the tour outside the checkout. The gate's step `installs` runs this.
+
+``STREAMBUS_TEST_INSTALLS`` names the folder that `hatch run dist:build` has written.
+"""
 
 import os
 import sys
 import urllib.request
+from pathlib import Path
 
 import pytest
 
@@ -12,6 +16,7 @@ from tests.releases import positions, samples
 from tests.releases.archive import ROOT, UV, run
 from tests.repository.test_guides import ADDRESS, program
 from tests.support.postgres import Postgres
+from tools.release_files import wheels_in
 
 pytestmark = [
     pytest.mark.skipif(not os.environ.get("STREAMBUS_TEST_INSTALLS"), reason="release gate"),
@@ -30,11 +35,20 @@ def install(python, *wanted, prefix=()):
     pip(python, "install", "--no-compile", *wanted, "polars", prefix=prefix)
 
 
+def built_files():
+    folder = Path(os.environ["STREAMBUS_TEST_INSTALLS"], "python")
+    assert folder.is_dir(), f"{folder} is missing: run the gate's step `dist` first"
+    return folder
+
+
 def from_wheels(python):
-    folder = python.parents[2] / "wheels"
-    pip(python, "wheel", "--no-deps", "-w", folder, *ROOT.glob("packages/*"))
-    extras = {x: EXTRAS.get(x.name.split("-")[0].split("_")[1]) for x in folder.iterdir()}
+    extras = {x: EXTRAS.get(x.name.split("-")[0].split("_")[1]) for x in wheels_in(built_files())}
     install(python, *(f"{wheel}[{names}]" if names else wheel for wheel, names in extras.items()))
+
+
+def from_pure_wheel(python):
+    [wheel] = built_files().glob("streambus-*-any.whl")
+    install(python, f"{BUNDLE} @ {wheel.as_uri()}")
 
 
 def from_git(python):
@@ -44,10 +58,11 @@ def from_git(python):
 
 def without_compiler(python):
     prefix = "env", "-u", "CC", f"PATH={python.parent}"
-    install(python, f"{BUNDLE} @ {ROOT.as_uri()}", prefix=prefix)
+    [sdist] = built_files().glob("streambus-*.tar.gz")
+    install(python, f"{BUNDLE} @ {sdist.as_uri()}", prefix=prefix)
 
 
-@pytest.fixture(params=[from_wheels, from_git, without_compiler])
+@pytest.fixture(params=[from_wheels, from_pure_wheel, from_git, without_compiler])
 def python(request, tmp_path, monkeypatch):
     monkeypatch.delenv("PYTHONPATH", raising=False)
     monkeypatch.chdir(tmp_path)
@@ -55,7 +70,7 @@ def python(request, tmp_path, monkeypatch):
     request.param(python := tmp_path / "venv/bin/python")
     probe = "import streambus_protocol as x; print(x.HAS_ACCELERATOR); print(x.__file__)"
     has_accelerator, file = run(python, "-c", probe, cwd=tmp_path).splitlines()
-    assert has_accelerator == str(request.param is not without_compiler)
+    assert has_accelerator == str(request.param in (from_wheels, from_git))
     assert file.startswith(str(tmp_path))
     return python
 

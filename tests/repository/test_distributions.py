@@ -5,6 +5,7 @@ from __future__ import annotations
 import ast
 import os
 import re
+import runpy
 import subprocess
 import sys
 import tarfile
@@ -17,6 +18,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from tests.repository.conftest import DISTRIBUTIONS, ROOT
+from tools import release_files
 from tools.version_numbers import current, sibling_range
 
 if TYPE_CHECKING:
@@ -138,6 +140,36 @@ def test_members_depend_on_each_other_by_ranges(name: str) -> None:
     for requirement in project["dependencies"]:
         if requirement.startswith("streambus-"):
             assert requirement.endswith(sibling_range(current()))
+
+
+@pytest.mark.parametrize("name", ["streambus", *DISTRIBUTIONS])
+def test_description_suits_an_index(name: str) -> None:
+    """An index breaks relative links, so a description names the manual's pages by their paths."""
+    if name == "streambus":
+        for_index = runpy.run_path(str(ROOT / "hatch_build.py"))["for_index"]
+        text = for_index((ROOT / "README.md").read_text(encoding="utf-8"))
+    else:
+        text = (ROOT / "packages" / name / "README.md").read_text(encoding="utf-8")
+    assert release_files.relative_links(text) == []
+    paths = re.findall(r"`(docs/[^`]+)`", text)
+    assert paths
+    assert [path for path in paths if not (ROOT / path).exists()] == []
+    assert "not on PyPI" in text
+
+
+def test_only_links_that_an_index_breaks_are_relative() -> None:
+    kept = "[a](https://example.com) [b](#usage) `x[0](y)`\n```\nf[0](z)\n```\n"
+    broken = '[a](../a.md) ![b](b.png) <img src="c.svg">\n[d]: d.md'
+    assert release_files.relative_links(kept + broken) == ["../a.md", "b.png", "c.svg", "d.md"]
+
+
+def test_the_release_build_names_each_missing_program(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("PATH", str(tmp_path))
+    with pytest.raises(SystemExit, match=r"not on PATH: .*buildah.*helm.*twine"):
+        release_files.build(tmp_path / "dist", stand_in=False)
+    assert list(tmp_path.iterdir()) == []
 
 
 @pytest.mark.parametrize("name", LEAVES)

@@ -5,15 +5,11 @@ image. ``STREAMBUS_TEST_IMAGES=1`` enables the tests. With ``reuse``, they take 
 if the source has changed.
 """
 
-import fcntl
 import json
 import os
-import re
 import shlex
-import shutil
 import signal
 import socket
-import ssl
 import subprocess
 import tempfile
 from contextlib import ExitStack, contextmanager, suppress
@@ -27,69 +23,18 @@ from streambus_broker.demo.cluster import local_addresses
 from streambus_broker.kubernetes.documents import DATA
 from streambus_broker.kubernetes.values import IMAGE_USER
 from tests.support.waiting import wait_until
-from tools import ROOT
+from tools import images
 
 _MODE = os.environ.get("STREAMBUS_TEST_IMAGES")
-_STORE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache", "streambus-tests/images")
-_FILES = {"streambus": "deploy/Containerfile", "operator": "deploy/operator/Containerfile"}
-_DEBIAN_OF_TAG = {"3.13-slim": "trixie"}
-_CA_BUNDLE = "etc/ssl/certs/ca-certificates.crt"
 PROFILE = f"{DATA}/security/admin"
 
 needs_images = pytest.mark.skipif(not _MODE, reason="builds the images: hatch run images")
 
 
-def _output(*command):
-    done = subprocess.run(command, capture_output=True, text=True, check=False)
-    assert done.returncode == 0, f"{command}\n{done.stdout[-4000:]}\n{done.stderr[-4000:]}"
-    return done.stdout.strip()
-
-
-def _buildah(*words):
-    store = "--root", _STORE / "store", "--runroot", _STORE / "run"
-    driver = os.environ.get("STORAGE_DRIVER", "overlay")
-    return _output("buildah", *store, "--storage-driver", driver, *words)
-
-
-def _build_base(name):
-    """Create the stand-in for a base image. It uses this machine's package index and CAs."""
-    container = _buildah("from", "scratch")
-    try:
-        root = Path(_buildah("mount", container))
-        packages = "--include=ca-certificates,libpython3-dev,python3,python3-venv"
-        suite = _DEBIAN_OF_TAG[name.rpartition(":")[2]]
-        _output("unshare", "--mount", "debootstrap", "--variant=minbase", packages, suite, root)
-        for folder in ("var/cache/apt/archives", "usr/share/doc", "usr/share/locale"):
-            shutil.rmtree(root / folder)
-        (root / "usr/local/bin/python").symlink_to("/usr/bin/python3")
-        shutil.copy(ssl.get_default_verify_paths().cafile or f"/{_CA_BUNDLE}", root / _CA_BUNDLE)
-        index = os.environ.get("UV_DEFAULT_INDEX")
-        (root / "etc/pip.conf").write_text(
-            f"[global]\ncert = /{_CA_BUNDLE}\n" + (f"index-url = {index}\n" if index else "")
-        )
-        _buildah("config", "--env", "PATH=/usr/local/bin:/usr/sbin:/usr/bin:/bin", container)
-        _buildah("commit", "--format", "docker", container, name)
-    finally:
-        _buildah("rm", container)
-
-
 @cache
 def build(name="streambus"):
     """Build ``streambus`` or ``operator`` from the working tree, and return the image's ID."""
-    _STORE.mkdir(parents=True, exist_ok=True)
-    file, last = ROOT / _FILES[name], _STORE / f"{name}.id"
-    with (_STORE / "lock").open("w") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)
-        if _MODE != "reuse" or not last.exists():
-            (base,) = set(re.findall(r"(?m)^FROM (\S+)", file.read_text()))
-            if base not in _buildah("images", "--format", "{{.Name}}:{{.Tag}}").split():
-                _build_base(base)
-            # Cached layers expire, so that new releases of the libraries are tested.
-            _buildah(
-                "bud", "--isolation=chroot", "--pull-never", "--format=docker", "--layers",
-                "--cache-ttl=24h", "--iidfile", last, "--tag", name, "--file", file, ROOT,
-            )  # fmt: skip
-        return last.read_text().removeprefix("sha256:")
+    return images.build(name, reuse=_MODE == "reuse")
 
 
 def volume(path, user=IMAGE_USER):
@@ -119,7 +64,7 @@ class Container:
         user=None, network="none", aliases=(), read_only=False,
     ):  # fmt: skip
         image_id = build(image)
-        config = json.loads(_buildah("inspect", "--type=image", image_id))["Docker"]["config"]
+        config = json.loads(images.buildah("inspect", "--type=image", image_id))["Docker"]["config"]
         self._command = [
             *(entrypoint or config["Entrypoint"]),
             *map(str, arguments or config["Cmd"] or ()),
@@ -132,9 +77,9 @@ class Container:
 
     def __enter__(self):
         with ExitStack() as stack:
-            name = _buildah("from", "--pull-never", self._image_id)
-            stack.callback(_buildah, "rm", name)
-            self.root = Path(_buildah("mount", name))
+            name = images.buildah("from", "--pull-never", self._image_id)
+            stack.callback(images.buildah, "rm", name)
+            self.root = Path(images.buildah("mount", name))
             (self.root / "etc/hosts").write_text(self._hosts)
             self._log = stack.enter_context(tempfile.NamedTemporaryFile("ab"))
             self._process = subprocess.Popen(
