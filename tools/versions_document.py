@@ -34,7 +34,8 @@ finalized, except to 0.1.0. **Skip 0.2.0**: it deletes the records of a single b
 """
 
 IDENTIFICATION = """
-From 0.8.0 on, `git log --diff-filter=A -- tests/releases/VERSION` shows a release's commit.
+From 0.8.0 on, `git log --diff-filter=A -- tests/releases/VERSION/surface.json` shows a
+release's commit.
 Later releases keep every public name; [these names](../../tests/releases/new_names.txt) are not
 released yet, or internal.
 

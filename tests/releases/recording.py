@@ -35,10 +35,10 @@ def record_positions(python, target):
             packed.add(written, written.name, filter=anonymous)
 
 
-def promised_surface(python):
+def promised_surface(python, code):
     """The surface to store. Exits if it breaks a release, or if a new name lacks a choice."""
     chosen = new_names.choices(new_names.FILE.read_text())
-    today, snapshots = surface.observe(python, archive.ROOT), surface.snapshots()
+    today, snapshots = surface.observe(python, code), surface.snapshots()
     if broken := surface.breaks(snapshots[archive.LATEST], today):
         sys.exit("\n".join([f"programs of {archive.LATEST} would break:", *broken]))
     promised, undecided = new_names.promised(today, snapshots.values(), chosen)
@@ -61,9 +61,11 @@ def record(target):
             "urllib3",
         )
         python = archive.installed_from(archive.ROOT, folder, *libraries, extras=extras)
-        public = promised_surface(python)
+        code = surface.load(archive.ROOT)
+        public = promised_surface(python, code)
         surface.write(public, target)
-        surface.write(siblings.observe(python, archive.ROOT, public), target, siblings.FILE_NAME)
+        shared = siblings.observe(python, archive.ROOT, code, public)
+        surface.write(shared, target, siblings.FILE_NAME)
         subprocess.run([python, "-P", samples.__file__, folder / "written"], check=True)
         pack(folder / "written", target)
         record_positions(python, target)

@@ -46,7 +46,7 @@ def uses(source, package):
     return {each for each in ours if each.partition(".")[0] != package}, members
 
 
-def observe(python, source, public):
+def observe(python, source, code, public):
     """Return what the packages of a checkout use of each other, beyond its public surface."""
     names, members_of = set(), defaultdict(set)
     for root in Path(source).glob("packages/*/src/streambus_*"):
@@ -55,7 +55,7 @@ def observe(python, source, public):
         names |= imported
         for sibling in {each.partition(".")[0] for each in imported}:
             members_of[sibling].update(*(members for _, members in found))
-    described = surface.describe(python, source, names)
+    described = surface.describe(python, code, names)
 
     def is_used(name, fact):
         member = new_names.path_of(name, fact).removeprefix(name).removeprefix(".")
@@ -74,6 +74,6 @@ def observe(python, source, public):
     return kept
 
 
-def breaks(snapshot, python, source):
-    """Return a line for each stored name that the installed checkout lacks, or has changed."""
-    return surface.breaks(snapshot, surface.describe(python, source, snapshot["python"]))
+def breaks(snapshot, python, code):
+    """Return a line for each stored name that the installed code lacks, or has changed."""
+    return surface.breaks(snapshot, surface.describe(python, code, snapshot["python"]))

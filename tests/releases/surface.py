@@ -10,7 +10,6 @@ import json
 import os
 import subprocess
 import tempfile
-from functools import cache
 from pathlib import Path
 
 import griffe
@@ -41,8 +40,8 @@ def write(surface, folder, file_name=FILE_NAME):
     (folder / file_name).write_text("{" + ",\n".join(sections) + "}\n")
 
 
-def observe(python, source):
-    """Return the surface of the code in the checkout ``source``, installed in ``python``."""
+def observe(python, code):
+    """Return the surface of the loaded ``code``, which is installed in ``python``."""
     with tempfile.TemporaryDirectory() as home, tempfile.TemporaryFile("w+") as log:
         environment = {k: v for k, v in os.environ.items() if not k.startswith("STREAMBUS_")}
         environment |= {"HOME": home, "XDG_CONFIG_HOME": home, "NO_COLOR": "1", "COLUMNS": "200"}
@@ -50,7 +49,6 @@ def observe(python, source):
         with subprocess.Popen(
             command, cwd=home, env=environment, stdout=subprocess.PIPE, stderr=log
         ) as probe:
-            code = _load(source)
             output, _ = probe.communicate()
         if probe.returncode:
             log.seek(0)
@@ -58,10 +56,10 @@ def observe(python, source):
     return _completed(json.loads(output), code)
 
 
-def describe(python, source, names):
+def describe(python, code, names):
     """Return the sections python and calls for those of the dotted names that exist."""
     command = [Path(python).absolute(), "-P", PROBE, *sorted(names)]
-    return _completed(json.loads(subprocess.check_output(command)), _load(source))
+    return _completed(json.loads(subprocess.check_output(command)), code)
 
 
 def _completed(surface, code):
@@ -73,8 +71,8 @@ def _completed(surface, code):
     return facts | {"calls": dict(sorted(calls.items()))}
 
 
-@cache
-def _load(source):
+def load(source):
+    """Parse the packages of a checkout, which takes seconds."""
     paths = sorted(Path(source).glob("packages/*/src"))
     loader = griffe.GriffeLoader(search_paths=paths, allow_inspection=False, store_source=False)
     for path in paths:

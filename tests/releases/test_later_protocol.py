@@ -1,4 +1,4 @@
-"""Beside a later protocol library, broker and client offer only the versions that they implement."""
+"""Beside a later protocol library, broker and client offer only versions that they implement."""
 
 import socket
 

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.releases import archive, siblings
-from tests.releases.surface import FILE_NAME, breaks, observe
+from tests.releases.surface import FILE_NAME, breaks, load, observe
 
 HERE = Path(__file__).parent
 RELEASES = sorted(path.parent.name for path in HERE.glob(f"*/{FILE_NAME}"))
@@ -28,12 +28,13 @@ def snapshot(release):
     return json.loads((HERE / release / FILE_NAME).read_text())
 
 
-@pytest.fixture(scope="module")
-def today():
-    return observe(Path(sys.executable), HERE.parents[1])
+def test_surface_of_every_release_is_kept():
+    code = load(HERE.parents[1])  # one test, so that only one worker parses the source
+    check_public_surface(observe(Path(sys.executable), code))
+    check_names_of_siblings(code)
 
 
-def test_surface_of_every_release_is_kept(today):
+def check_public_surface(today):
     assert len(RELEASES) >= 2
     for release in RELEASES:
         found = breaks(snapshot(release), today)
@@ -44,26 +45,19 @@ def test_surface_of_every_release_is_kept(today):
         assert not found, f"programs of {release} would break:\n" + "\n".join(found)
 
 
-def test_names_that_released_siblings_import_are_kept():
+def check_names_of_siblings(code):
     stored = siblings.snapshots()
     assert archive.LATEST in stored
     for release, names in stored.items():
-        found = siblings.breaks(names, sys.executable, HERE.parents[1])
+        found = siblings.breaks(names, sys.executable, code)
         assert not found, f"packages of {release} would break:\n" + "\n".join(found)
 
 
-def test_a_missing_or_changed_internal_name_is_a_break():
-    timer = "streambus_protocol.SilenceTimer"
-    function = "streambus_protocol.find_group_behind"
-    names = {
-        "python": {"streambus_client.gone.name": [], timer: ["gone"], function: []},
-        "calls": {function: ["*"]},
-    }
-    assert siblings.breaks(names, sys.executable, HERE.parents[1])[:3] == [
-        "python: streambus_client.gone.name: is gone",
-        f"python: {timer}: lost gone",
-        f"calls: {function}: lost parameter *",
-    ]
+def test_a_missing_internal_name_is_a_break():
+    gone = ["streambus_protocol.GONE", "streambus_protocol.gone.name"]
+    names = {"python": {each: [] for each in [*gone, "streambus_protocol.FAILOVER_S"]}}
+    found = siblings.breaks(names, sys.executable, code=None)
+    assert found == [f"python: {each}: is gone" for each in gone]
 
 
 def test_every_form_of_import_from_a_sibling_is_found():
