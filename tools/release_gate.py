@@ -45,8 +45,7 @@ STEPS = {
         "$HATCH" run test-release -n 4 --dist worksteal -m "not real_time"
         "$HATCH" run test-release --tier real-time""",
     "separate": """
-        "$HATCH" run test-release --keep applications -n 4 --dist worksteal -m "not real_time"
-        "$HATCH" run test-release --keep client -n 4 --dist worksteal -m 'not real_time'""",
+        "$HATCH" run test-release --applications -n 4 --dist worksteal -m 'not real_time'""",
     # The newest Python skips these tests, because the counts are those of CPython 3.11.
     "ledger": '"$HATCH" run pytest tests/repository/test_bench_ledger.py $JUNIT',
     "mutants": '"$HATCH" run mutants all',

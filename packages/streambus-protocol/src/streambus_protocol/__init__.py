@@ -140,6 +140,7 @@ from streambus_protocol._messages.cluster import (
     SetReplicationFactorResponse,
     TopicPartition,
 )
+from streambus_protocol._messages.cluster import ReplicaStart as ReplicaStart
 from streambus_protocol._messages.coordination import (
     COORDINATION_PARTITIONS,
     COORDINATION_TOPIC,

@@ -323,21 +323,28 @@ class ReplicaDurable(NamedTuple):
     """The offset up to which a follower has synced a partition.
 
     ``log_start_offset``: the leader's log start, once the follower has applied it durably; -1 if
-    not reported. ``readable_from``: the follower's own log start, which its retention may have
-    moved further; -1 if not reported.
+    not reported.
     """
 
     partition_id: Int64
     leader_epoch: Int32
     durable: Int64
     log_start_offset: Annotated[Int64, Since(1)] = -1
-    readable_from: Annotated[Int64, Since(2)] = -1
+
+
+class ReplicaStart(NamedTuple):
+    """A follower's own log start, which its retention may have moved beyond the leader's."""
+
+    partition_id: Int64
+    leader_epoch: Int32
+    readable_from: Int64
 
 
 class ReplicaProgressRequest(NamedTuple):
     """A follower's newly synced offsets; sent on the fetch connection, with no response."""
 
     partitions: tuple[ReplicaDurable, ...]
+    starts: Annotated[tuple[ReplicaStart, ...], Since(2)] = ()
 
 
 class ReplicaEndsRequest(NamedTuple):
