@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 RESULTS = "counts"
 WORKERS = 3
-_WAIT_TIMEOUT_S = 120.0
+_WAIT_TIMEOUT_S = 120.0  # without any new result
 _QUIET_S = 0.5  # how long to wait for unexpected extra results
 
 
@@ -80,8 +80,9 @@ def count_lines(address: str, topic: str, total: int) -> Counts:
             complete = sum_results(found).lines >= total
             records = reader.poll(timeout=_QUIET_S)
             found += [WorkerResult(*json.loads(record.value or b"")) for record in records]
-            if found:
+            if records:
                 workers[0].kill()
+                deadline_s = time.monotonic() + _WAIT_TIMEOUT_S
             if complete and not records:
                 break
     return sum_results(found)
