@@ -16,6 +16,12 @@ class OtherLoop(asyncio.SelectorEventLoop):
         super().run_forever()
 
 
+def debugging_loop():
+    loop = asyncio.SelectorEventLoop()
+    loop.set_debug(True)
+    return loop
+
+
 async def waiting(signal, events, name="task"):
     async def wait():
         NAME.set(name)
@@ -41,6 +47,7 @@ def notify_in_callback(signal, events):
         (asyncio.SelectorEventLoop, "a", [("a", True, True), "nobody"]),
         (asyncio.SelectorEventLoop, "ab", ["nobody", ("a", True, True), ("b", True, True)]),
         (OtherLoop, "a", ["nobody", ("a", True, True)]),
+        (debugging_loop, "a", ["nobody", ("a", True, True)]),
     ],
 )
 def test_only_a_sole_waiter_on_the_standard_loop_resumes_at_once(new_loop, names, expected):

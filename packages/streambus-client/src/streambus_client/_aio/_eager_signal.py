@@ -8,6 +8,7 @@ Rules:
     2. Only a sole waiter is resumed at once, and only while no other task is running.
     3. Only the standard event loop is known to allow this. uvloop would swallow the task's
        ``SystemExit``, and a reentrant loop (nest_asyncio, Qt) would nest the socket's callback.
+       In debug mode, the loop would report a slow task as a slow socket.
     4. In every other case, the task resumes in the next iteration.
 """
 
@@ -43,7 +44,9 @@ class EagerSignal(Signal):
 
     def _new_waiter(self, loop: asyncio.AbstractEventLoop) -> asyncio.Future[bool]:
         is_standard = type(loop).run_forever is asyncio.BaseEventLoop.run_forever
-        return _Waiter(loop=loop) if is_standard else loop.create_future()
+        if is_standard and not loop.get_debug():
+            return _Waiter(loop=loop)
+        return loop.create_future()
 
     def notify_now(self) -> None:
         """Like `notify`, but the program's code may run, so this must be the caller's last step."""
