@@ -14,6 +14,8 @@ LIMITED = {
     "OpenFiles._queue",  # twice the live tables
     "ProposalRouter._seen",  # `DEDUP_WINDOW`
     "ReusableIds._assigned_s",  # `REUSE_AFTER_IDS`
+    "_Tail.next_offsets",  # `tail_cache_bytes`
+    "_Tail.values",
     "streambus_storage._manifest.extents._shared_offsets",  # an LRU cache
 }
 """Containers whose limits a slice is too short to reach."""

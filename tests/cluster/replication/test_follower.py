@@ -130,7 +130,7 @@ def test_divergence_truncates_and_takes_durability_back() -> None:
     assert session.build_request(0.0)[0][0].durable == 6, "what replaced it is not synced"
     assert not session.build_progress([known])
     stored.mark_durable(stored.write_position())
-    assert session.build_progress([known]) == [(1, 3, 9, -1, -1)]
+    assert session.build_progress([known]) == [(1, 3, 9, -1)]
 
 
 def test_a_sync_of_an_earlier_epoch_does_not_count() -> None:
