@@ -1,4 +1,4 @@
-"""A task that is resumed at once behaves like one that the event loop resumes."""
+"""A task behaves the same whether `notify_now` or the event loop resumes it."""
 
 import asyncio
 import sys
@@ -8,7 +8,7 @@ import pytest
 
 from streambus_client._aio._eager_signal import EagerSignal
 
-NAME = ContextVar("name", default="nobody")
+NAME = ContextVar("name", default="unset")
 
 
 class OtherLoop(asyncio.SelectorEventLoop):
@@ -44,10 +44,10 @@ def notify_in_callback(signal, events):
 @pytest.mark.parametrize(
     ("new_loop", "names", "expected"),
     [
-        (asyncio.SelectorEventLoop, "a", [("a", True, True), "nobody"]),
-        (asyncio.SelectorEventLoop, "ab", ["nobody", ("a", True, True), ("b", True, True)]),
-        (OtherLoop, "a", ["nobody", ("a", True, True)]),
-        (debugging_loop, "a", ["nobody", ("a", True, True)]),
+        (asyncio.SelectorEventLoop, "a", [("a", True, True), "unset"]),
+        (asyncio.SelectorEventLoop, "ab", ["unset", ("a", True, True), ("b", True, True)]),
+        (OtherLoop, "a", ["unset", ("a", True, True)]),
+        (debugging_loop, "a", ["unset", ("a", True, True)]),
     ],
 )
 def test_only_a_sole_waiter_on_the_standard_loop_resumes_at_once(new_loop, names, expected):

@@ -37,7 +37,8 @@ _DIGEST_BYTES = 16
 _OFFSET_BYTES = 8
 _SHORT_ENTRY, _ENTRY, _LONG_ENTRY = map(struct.Struct, (">QB", ">QH", ">QI"))
 _POSITIONS = partition_prefix(0)  # partition ids begin at 1
-_KEEP, _REMOVE = FilterVerdict.KEEP, FilterVerdict.REMOVE
+_KEEP = FilterVerdict.KEEP
+_REMOVE = FilterVerdict.REMOVE
 
 
 def entry_keys(prefix: bytes, keys: Iterable[bytes]) -> list[bytes]:

@@ -292,7 +292,9 @@ class ReplicaRoles:
 
     def _awaits_predecessor(self, replica: Replica) -> bool:
         """Whether an elected replica must stay idle, because another may still answer lookups."""
-        node, record, log = self._node, replica.record, replica.stored.log
+        node = self._node
+        record = replica.record
+        log = replica.stored.log
         is_leading = replica.leading is not None and log.leader_epoch == record.leader_epoch
         is_elected = record.leader == node.config.node_id and not is_leading
         if not is_elected or len(node.state.brokers) == 1:

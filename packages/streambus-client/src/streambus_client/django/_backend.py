@@ -179,7 +179,8 @@ class TaskBackend(BaseTaskBackend):  # type: ignore[misc]  # Django has no annot
         delay_ms = None
         if message.run_after is not None:
             delay_ms = max(0, message.run_after.timestamp() - timezone.now().timestamp()) * 1000
-        topic, value = self._topic(message.queue_name), message.encode().encode()
+        topic = self._topic(message.queue_name)
+        value = message.encode().encode()
         key = message.id if self.supports_get_result else None
         self._producer().send(topic, value, key=key, delay_ms=delay_ms, timeout=self._timeout_s)
 
@@ -219,14 +220,18 @@ class TaskBackend(BaseTaskBackend):  # type: ignore[misc]  # Django has no annot
         """Create a missing queue. With ``update``, apply ``RETRY`` and ``RESULTS`` to any queue."""
         from streambus_client import Admin  # slow to import
 
-        name, retry = self._topic(queue_name), self.options.get("RETRY")
-        timeout_ms, security = self._timeout_s * 1000, Security.chosen()
+        name = self._topic(queue_name)
+        retry = self.options.get("RETRY")
+        timeout_ms = self._timeout_s * 1000
+        security = Security.chosen()
         with Admin(self._brokers, request_timeout_ms=timeout_ms, security=security) as admin:
             try:
                 queue = admin.describe_queue(name)
-                exists, settings = queue.partition_count > 0, queue.settings
+                exists = queue.partition_count > 0
+                settings = queue.settings
             except errors.GroupNotFoundError:
-                exists, settings = False, {}
+                exists = False
+                settings = {}
             letters = settings.get("dead_letter_topic") or f"{name}.dead"
             results = None
             if self.supports_get_result and not settings.get("results"):

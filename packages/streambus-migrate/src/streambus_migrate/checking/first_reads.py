@@ -23,7 +23,8 @@ if TYPE_CHECKING:
     from streambus_migrate.source.committed import CommittedBatches
     from streambus_protocol import BatchHeader
 
-_SIZE_FACTOR, _SPARE_BYTES = 2, 4096
+_SIZE_FACTOR = 2
+_SPARE_BYTES = 4096
 """The size of a copy's read, from that of Kafka's batches, whose headers are shorter."""
 
 
@@ -53,7 +54,8 @@ async def read_first(
     fetched = await fetch_first_batches(clusters.source, ranges, "verify 0")
 
     async def add_copy(tp: tuple[str, int]) -> FirstRead:
-        offsets, source = ranges[tp], fetched[tp]
+        offsets = ranges[tp]
+        source = fetched[tp]
         bytes_max = _SIZE_FACTOR * sum(map(len, source.batches)) + _SPARE_BYTES
         reading = read_batches(
             clusters.importer, TopicPartition(*tp), offsets.start, offsets.stop, bytes_max

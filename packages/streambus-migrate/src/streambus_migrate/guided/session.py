@@ -207,7 +207,8 @@ class Session:
         return Problems()
 
     async def _create_topics(self) -> Problems:
-        admin, checkpoints = self._clusters.admin, self._clusters.checkpoints
+        admin = self._clusters.admin
+        checkpoints = self._clusters.checkpoints
         problems = Problems()
         known = dict(self._created)
         for topic in self._plan.included_topics:
@@ -328,7 +329,8 @@ class Session:
             await self._wait(self._problems)
 
     async def _finish(self) -> Outcome:
-        clusters, plan = self._clusters, self._plan
+        clusters = self._clusters
+        plan = self._plan
         await self._follower.close()
         await asyncio.to_thread(self._steps.copy_schemas)  # producers may have registered more
         left = self._left_behind + await describe_stranded(clusters, plan.included_topics)
