@@ -288,3 +288,33 @@ def test_command_explains_on_stderr(address, producer, new_topic, group):
     assert f'{topic}[0] starts at offset 0, from start="earliest"' in done.stderr.decode()
     assert f"{topic}[0]: position 2, end 2; at end" in done.stderr.decode()
     assert streambus("consume", topic, "--exit", address=address).stderr == b""
+
+
+def test_command_with_exit_explains_a_group_that_has_read_everything(address, producer, new_topic):
+    topic = new_topic()
+    fill(producer, topic, 2)
+    with Consumer(address, topic, group=topic, fetch_wait_ms=20) as consumer:
+        anyio.run(poll_until, consumer, (2, 2, "started at end"))
+    done = streambus("consume", topic, "--exit", "--explain", "--group", topic, address=address)
+    assert (done.returncode, done.stdout) == (0, b"")
+    assert "position 2, end 2; started at end" in done.stderr.decode().splitlines()[-1]
+
+
+def test_command_with_exit_tells_an_open_transaction_from_an_empty_partition(
+    address, producer, new_topic
+):
+    topic = new_topic(2)
+    with producer.transaction() as tx:
+        tx.send(topic, b"open", partition=0)
+        tx._client._flush(None)
+        done = streambus("consume", topic, "--exit", "--explain", address=address)
+    assert (done.returncode, done.stdout) == (0, b"")
+    assert f"{topic}[0]: position 0, end 1; open transaction" in done.stderr.decode()
+    assert f"{topic}[1]: position 0, end 0; empty" in done.stderr.decode()
+
+
+def test_command_explains_a_misspelled_topic_only_by_its_error(address):
+    done = streambus("consume", "misspelled", "--explain", address=address)
+    [line] = done.stderr.decode().splitlines()
+    assert done.returncode == 5
+    assert "no such topic" in line
