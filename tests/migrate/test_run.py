@@ -109,7 +109,7 @@ def test_repeated_run_reports_records_left_in_kafka_and_copies_late_schemas(sour
         theirs.add("a-value", 2, 2, '"bytes"')
         write(source, "a", b"late")
         said = run(*command, *registries, code=8)
-    assert "--stranded" in said
+    assert "`streambus migrate copy PLAN --stranded`" in said
     assert "repeat this with --plan FILE" in said
     assert len(ours.versions["a-value"]) == 2
 

@@ -52,7 +52,7 @@ class Divergence(NamedTuple):
         return (
             f"Kafka is ahead: offsets {self.stranded.start} to {self.stranded.stop - 1} of"
             f" {self.tp} arrived there after the cutover; move their producer, then run"
-            " `migrate copy --stranded`"
+            " `streambus migrate copy PLAN --stranded`"
         )
 
 
@@ -101,7 +101,10 @@ async def describe_blocked(clusters: Clusters, topic: PlannedTopic) -> list[str]
         if theirs.topic_id.hex() != topic.id:
             why = "was created again there; copy its records yourself, and delete it"
         elif tp.partition >= count:
-            why = "exists only there; add it on the target, then run `migrate copy --stranded`"
+            why = (
+                "exists only there; add it on the target, then run"
+                " `streambus migrate copy PLAN --stranded`"
+            )
         elif stable[tp] < ends[tp]:
             why = f"has an open transaction at offset {stable[tp]}; retry when it has ended"
         else:

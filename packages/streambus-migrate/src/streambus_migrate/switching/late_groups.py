@@ -96,7 +96,9 @@ async def _find_in_kafka(
             if group in plan.groups:
                 raise
             continue  # `report_unplanned` names it
-        remedy = f"run `migrate groups --group {group}`, or add it to `groups_staying`"
+        remedy = (
+            f"run `streambus migrate groups PLAN --group {group}`, or add it to `groups_staying`"
+        )
         subscribed = switched.keys() & active.get(group, ())
         committed = switched.keys() & {name for name, _ in on_source}
         on_target = await target_offsets(clusters.admin, group) if committed else {}

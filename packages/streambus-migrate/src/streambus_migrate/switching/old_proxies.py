@@ -65,7 +65,7 @@ class OldProxies:
             await self._checkpoints.refresh()
         return [
             f"{name}: a dual-write proxy of 0.10.0 has not followed the cutover, and still writes"
-            f" to Kafka: {_REMEDY}, then run `migrate copy --stranded`"
+            f" to Kafka: {_REMEDY}, then run `streambus migrate copy PLAN --stranded`"
             for name in names
         ]
 
