@@ -33,7 +33,6 @@ if TYPE_CHECKING:
 PAGES = (
     ROOT / "README.md",
     *sorted((ROOT / "docs/benchmarks").glob("*.md")),
-    ROOT / "docs/faq.md",
     ROOT / "docs/operations/capacity.md",
 )
 """The pages with measured figures."""
