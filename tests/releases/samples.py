@@ -36,6 +36,8 @@ HAS_RECALL = hasattr(client.Admin, "recall_remote_records")
 """Whether the release can recall a topic, and describes its cluster in the store."""
 HAS_LEVEL_9 = hasattr(client.Admin, "check_promotion")
 """Whether the release has partitioners, kept batch formats, framing in headers and a padded WAL."""
+HAS_LEVEL_10 = hasattr(client, "Lookup")
+"""Whether the release has key indexes, job results and deferred checkpoints."""
 STORE = "/proc/self/cwd/store"
 """A store's absolute path is part of the metadata. This path follows the sample's folder."""
 PASSWORD = "the password of a sample"
@@ -353,6 +355,73 @@ def write_supplement(brokers):
     time.sleep(6)  # checkpoints are five seconds apart
 
 
+def write_index(brokers):
+    """A key index with replaced, deleted and aborted values. One partition has many producers."""
+    with brokers.admin() as admin, brokers.producer() as producer:
+        admin.create_topic("prices", partitions=2, config=FOR_EVER | {"key_index": True})
+        for number in range(300):
+            producer.submit("prices", b"%d" % number, key=b"%d" % (number % 10))
+        producer.send("prices", None, key=b"1")
+        with contextlib.suppress(KeyError), producer.transaction() as transaction:
+            for _ in range(8):  # more than a batch, so that some of them reach the log
+                transaction.send("prices", b"aborted" * 30_000, key=b"2")
+            time.sleep(0.5)
+            raise KeyError
+    for number in range(40):
+        with brokers.producer() as producer:
+            producer.send("prices", b"%d" % number, key=b"7")
+
+
+def write_results(brokers):
+    """A queue with a finished, a failed and a pending job."""
+
+    def handle(job):
+        if job.key == b"failed":
+            raise ValueError("no such bill")
+        return {"url": "/bills/é.pdf"}
+
+    def have_outcomes():
+        jobs = _read_lookups(brokers)["jobs"]
+        return [jobs[key][0] for key in keys] == keys
+
+    keys = ["done", "failed"]
+    with brokers.admin() as admin, brokers.producer() as producer:
+        for topic in ("bills", "bills.dead", "bills.results"):
+            admin.create_topic(topic, partitions=1, config=FOR_EVER)
+        outcomes = {"results": "bills.results", "dead_letters": "bills.dead"}
+        admin.create_queue("bills", "bills", retry=client.Retry(1), **outcomes)
+        for key in keys:
+            producer.send("bills", b"42", key=key)
+        queue = client.QueueConsumer(brokers.address, "bills", group="bills")
+        with queue, queue.running(handle):
+            wait_for(have_outcomes, "both jobs have run")
+        producer.send("bills", b"43", key="pending")
+
+
+def write_watermark(brokers):
+    """With many producers, only the first checkpoint after a start is whole.
+
+    The next one holds just the high watermark, which the killed sample then depends on.
+    """
+    with brokers.producer() as producer:
+        for value in (b"in the checkpoint", b"after the checkpoint"):
+            producer.send("prices", value, key=b"7")
+            time.sleep(6)  # checkpoints are five seconds apart
+
+
+def _read_lookups(brokers):
+    with client.Lookup(brokers.address) as lookup:
+        prices = [lookup.get("prices", b"%d" % each) for each in range(11)]
+        jobs = {key: lookup.job("bills", key) for key in ("done", "failed", "pending", "unsent")}
+    return {
+        "prices": [each and [each.offset, each.value.decode()] for each in prices],
+        "jobs": {
+            key: [job.state, job.result, job.error, job.attempts, job.finished_ms, job.duration_ms]
+            for key, job in jobs.items()
+        },
+    }
+
+
 def records_of(brokers, topic):
     found = []
     with brokers.consumer(topic) as consumer:
@@ -371,7 +440,8 @@ def read_brokers(brokers, has_format_2=HAS_FORMAT_2):
         names = sorted(each.name for each in admin.list_topics() if each.name[:2] != "__")
         found = {"topics": {name: _read_topic(brokers, admin, name) for name in names}}
         if has_format_2:
-            listed = [each.name for each in admin.list_groups() if each.name != "mail"]
+            queues = ("mail", "bills")
+            listed = [each.name for each in admin.list_groups() if each.name not in queues]
             groups = [admin.describe_group(name) for name in listed]
             found["groups"] = {
                 group.name: sorted([each.partition, each.offset or 0] for each in group.partitions)
@@ -386,6 +456,8 @@ def read_brokers(brokers, has_format_2=HAS_FORMAT_2):
         if "payments" in names:
             with brokers.consumer(payments()) as consumer:
                 found["payments"] = next(iter(consumer)).value.cents
+        if "prices" in names:
+            found["lookups"] = _read_lookups(brokers)
         if brokers.security:
             found["grants"] = {each.name: sorted(each.grants) for each in admin.list_users()}
             found["quotas"] = admin.alter_quota()
@@ -401,7 +473,7 @@ def read_brokers(brokers, has_format_2=HAS_FORMAT_2):
 def _read_topic(brokers, admin, name):
     topic = admin.describe_topic(name)
     settings = ("retention_ms", "retention_bytes", "max_message_bytes", "cleanup_policy")
-    settings += ("partitioner",) * bool(topic.config.get("partitioner"))
+    settings += tuple(key for key in ("partitioner", "key_index") if topic.config.get(key))
     records = records_of(brokers, name)
     if topic.config["cleanup_policy"] == "compact":  # only the last record of each key is certain
         records = sorted({record[3]: record for record in records}.values())
@@ -685,9 +757,14 @@ def write_all(root):
                     write_kafka_batches(kafka)
                 if HAS_FORMAT_2:
                     write_format_2(brokers)
+                if HAS_LEVEL_10:
+                    write_index(brokers)
+                    write_results(brokers)
                 if HAS_LEVEL_9 and size == 1:
                     write_level_9(brokers, kafka)
                     write_supplement(brokers)
+                if HAS_LEVEL_10 and size == 1:
+                    write_watermark(brokers)
                 if HAS_QUEUES:
                     write_queue(brokers)
                 expected[brokers.folder.name] = read_brokers(brokers)
