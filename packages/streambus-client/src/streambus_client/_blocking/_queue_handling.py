@@ -145,7 +145,9 @@ class HandlingClient(QueueClient, TypedReader):
 
         After an outage or an error of the deployment, the records return without an attempt.
         """
-        decoder, decoded, asked = self._decoder, list[Record[Any, Any]](), None
+        decoder = self._decoder
+        decoded: list[Record[Any, Any]] = []
+        asked = None
         assert decoder is not None
         try:
             while (obstacle := task.decode(decoder, decoded)) is not None:
