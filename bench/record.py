@@ -43,7 +43,7 @@ SUITES = {
     "files": Suite(2),
     "queues": Suite(5, _KAFKA + _PEERS),
     "lookups": Suite(3, _PEERS),
-    "storage": Suite(4),
+    "storage": Suite(7),
     "raft": Suite(2),
     "removal": Suite(9, disk_gb=25),
 }

@@ -26,6 +26,7 @@ if TYPE_CHECKING:
 
 _KEYS, _TASKS, _PARTITIONS = 20_000, 64, 6
 _PADDING = os.urandom(300)
+_CONNECT_S = 0.1
 _OURS = "StreamBus"
 
 
@@ -130,6 +131,9 @@ def measure(repeats: int, scale: float) -> list[Row]:
             count = len(runner.run(_waits(store, order, seconds, _TASKS)))
             return count / (perf_counter() - began_s)
 
+        for store in stores.values():  # a client that connects on one core would never spin
+            if store.get is not None:
+                _blocking_ms(store, order, _CONNECT_S)
         with separate_cores(lambda: psutil.Process().children(recursive=True)):
             blocking = turns(
                 {
