@@ -27,10 +27,9 @@ def modules(environment):
     return {path: x for path, x in files_of(environment / "lib").items() if path.suffix == ".py"}
 
 
+@full_only  # mostly pip's work; test_mixed_releases.py upgrades and rolls back in CI
 @pytest.mark.timeout(900)
-@pytest.mark.parametrize(
-    ("release", "is_bundle"), [pytest.param("12d05ce1", False, marks=full_only), ("ef0dfa7e", True)]
-)
+@pytest.mark.parametrize(("release", "is_bundle"), [("12d05ce1", False), ("ef0dfa7e", True)])
 def test_upgrade_and_rollback(release, is_bundle, tmp_path):
     python, environment = installed(release, tmp_path, "pip"), tmp_path / "venv"
     if is_bundle:
