@@ -87,7 +87,8 @@ def excess_trust(issuers: Sequence[Lifetime], trusted: Iterable[Lifetime]) -> st
     return (
         f"ca.crt trusts {above[-1].name!r}, so every CA below it can certify admin and brokers:"
         f" in each broker's ca.crt, list only the CAs that sign for this cluster, such as"
-        f" {issuers[0].name!r}, and remove those above them"
+        f" {issuers[0].name!r}, and remove those above them; then give each client the ca.crt of a"
+        " newly issued profile, because a renewed one keeps its trust"
     )
 
 
