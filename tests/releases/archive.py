@@ -25,8 +25,11 @@ def folder_name(release):
     return release["commit" if "fingerprint" in release else "version"]
 
 
-NEWEST_FIRST = [folder_name(each) for each in json.loads((FOLDER / "releases.json").read_text())]
+_LISTED = json.loads((FOLDER / "releases.json").read_text())
+NEWEST_FIRST = [folder_name(each) for each in _LISTED]
 LATEST = NEWEST_FIRST[0]
+LAST, BEFORE_LAST = [each for each in _LISTED if "commit" in each][:2]
+"""The newest releases that can be installed. One that is passing the gate has no commit yet."""
 
 
 def expected_of(release):
@@ -112,8 +115,7 @@ def shared_prefix(commit, tmp_path_factory):
 
 def connectors_of(version, folder):
     """An archive with the package `streambus_connect` of a release, for ``PYTHONPATH``."""
-    releases = json.loads((FOLDER / "releases.json").read_text())
-    [commit] = (each["commit"] for each in releases if each["version"] == version)
+    [commit] = (each["commit"] for each in _LISTED if each["version"] == version)
     path = folder / f"connect-{version}.zip"
     command = ["git", "archive", "-o", path, f"{commit}:packages/streambus-connect/src"]
     if subprocess.run(command, cwd=ROOT, capture_output=True).returncode:

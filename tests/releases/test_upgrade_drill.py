@@ -19,19 +19,16 @@ from streambus_client import QueueConsumer, Security
 from tests.cluster.background_load import TOPIC, Loads
 from tests.connect.endpoint import Endpoint
 from tests.releases import archive, positions, samples
+from tests.releases.archive import BEFORE_LAST, LAST
 from tests.releases.positions import sql
 from tests.remote.support import SETTINGS, TIERED
 from tests.support.postgres import Postgres
 from tests.support.waiting import wait_until
-from tools import versions_document
 
 pytestmark = [
     pytest.mark.skipif(not os.environ.get("STREAMBUS_TEST_DRILLS"), reason="hatch run drills"),
     pytest.mark.timeout(1200),
 ]
-RELEASES = [each for each in json.loads(versions_document.RELEASES.read_text()) if "commit" in each]
-"""Newest first. A release that is passing the gate has no commit yet."""
-LAST, BEFORE_LAST = RELEASES[:2]
 PARTITIONS, BATCH = 4, 5
 CONNECTORS = """
 [sources]

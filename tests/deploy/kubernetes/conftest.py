@@ -10,6 +10,7 @@ import pytest
 
 from tests.deploy.kubernetes.control_plane import ControlPlane, isolate
 from tests.deploy.kubernetes.nodes import Nodes
+from tests.deploy.kubernetes.team import Team
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -29,3 +30,12 @@ def plane(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ControlPlane]:
 def nodes(plane: ControlPlane) -> Iterator[Nodes]:
     with closing(Nodes(plane)) as running:
         yield running
+
+
+@pytest.fixture
+def team(plane, nodes, tmp_path):
+    leftovers = "kubectl delete pvc,secret --all"
+    plane.run(f"{leftovers}; rm -rf ~/.config/streambus")
+    yield Team(plane, nodes, tmp_path)
+    plane.run(f"kubectl uncordon a b c; helm uninstall streambus; {leftovers}")
+    plane.run("rm -rf ~/.config/streambus")

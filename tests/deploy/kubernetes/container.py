@@ -9,19 +9,32 @@ import subprocess
 import sys
 import time
 from contextlib import closing
-from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from streambus_broker.kubernetes.values import IMAGE_USER
 from tests.deploy.kubernetes.control_plane import BRIDGE, HOST, PORT, SUBNET
 from tests.repository.conftest import ROOT
 
-_IMAGE = (
+if TYPE_CHECKING:
+    from pathlib import Path
+
+_SYSTEM = (
     "/usr", "/bin", "/lib", "/lib64", "/dev", "/proc", "/etc/ssl",
     sys.base_prefix, sys.prefix, ROOT,
 )  # fmt: skip
-"""The folders of this machine that stand for the image."""
+"""The folders of this machine that every image has."""
+_ENTRYPOINT = ["streambus"]
 _BACKOFF_S = 10.0
+
+
+def fields_of(pod: Any) -> dict[str, str]:
+    """The values of the downward API, by their ``fieldPath``."""
+    metadata = pod["metadata"]
+    fields = {"metadata.name": metadata["name"]}
+    for kind in ("labels", "annotations"):
+        for key, value in metadata.get(kind, {}).items():
+            fields[f"metadata.{kind}['{key}']"] = value
+    return fields
 
 
 class Container:
@@ -32,9 +45,13 @@ class Container:
         number: The last byte of its address.
         folder: Takes its root and its log.
         volumes: The folder of each volume, by name.
+        installation: The Python environment that stands for the image's.
     """
 
-    def __init__(self, pod: Any, number: int, folder: Path, volumes: dict[str, Path]) -> None:
+    def __init__(
+        self, pod: Any, number: int, folder: Path, volumes: dict[str, Path], installation: Path
+    ) -> None:
+        self._installation = installation
         self.address = f"{SUBNET}.{number}"
         self._pod, self._folder, self._volumes = pod, folder, volumes
         (self._spec,) = pod["spec"]["containers"]
@@ -103,6 +120,27 @@ class Container:
 
     def execute(self, command: list[str]) -> subprocess.Popen[bytes]:
         """Start a command inside the container."""
+        with open(self._folder / "log", "ab") as log:
+            return subprocess.Popen(
+                self._inside(command), env=self._environment(), stdout=log, stderr=log
+            )
+
+    def output(self, command: list[str]) -> str:
+        """Run a command inside the container, which must succeed, and return what it prints."""
+        done = subprocess.run(
+            self._inside(command),
+            env=self._environment(),
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            text=True,
+            check=False,
+        )
+        assert done.returncode == 0, f"{command}: {done.stdout}"
+        return done.stdout
+
+    def _inside(self, command: list[str]) -> list[str]:
+        image = dict.fromkeys(map(str, (*_SYSTEM, self._installation)))
+        working_folder = self._spec.get("workingDir", "/")
         root = self._folder / "root"
         user = self._pod["spec"]["securityContext"].get("runAsUser", IMAGE_USER)
         mounts = [
@@ -110,7 +148,7 @@ class Container:
                 (self._volumes[each["name"]], each["mountPath"], "rw")
                 for each in self._spec["volumeMounts"]
             ),
-            *((path, path, "ro") for path in _IMAGE if os.path.exists(path)),
+            *((path, path, "ro") for path in image if os.path.exists(path)),
         ]
         script = [
             f"mount --mkdir -t tmpfs -o mode=755 root {root}",
@@ -119,24 +157,20 @@ class Container:
             f"touch {root}/etc/hosts",
             f"mount --bind /etc/hosts {root}/etc/hosts",
             f"mount -o remount,ro {root}",
-            f'exec chroot --userspec {user}:{user} {root} "$@"',
+            f'exec chroot --userspec {user}:{user} {root} env -C {working_folder} "$@"',
         ]
         inside = ["ip", "netns", "exec", self._network, "sh", "-euc", "\n".join(script), "sh"]
-        with open(self._folder / "log", "ab") as log:
-            return subprocess.Popen(
-                [*inside, *command], env=self._environment(), stdout=log, stderr=log
-            )
+        return [*inside, *command]
 
     def _start(self) -> None:
         self._started, self._alive_s = False, time.monotonic()
-        self.process = self.execute(self._spec["command"])
+        command = self._spec.get("command", _ENTRYPOINT)
+        self.process = self.execute([*command, *self._spec.get("args", ())])
 
     def _environment(self) -> dict[str, str]:
-        metadata = self._pod["metadata"]
-        fields = {f"metadata.labels['{key}']": value for key, value in metadata["labels"].items()}
-        fields["metadata.name"] = metadata["name"]
+        fields = fields_of(self._pod)
         variables = {
-            "PATH": f"{Path(sys.executable).parent}:/usr/bin:/usr/sbin:/bin",
+            "PATH": f"{self._installation}/bin:/usr/bin:/usr/sbin:/bin",
             "KUBERNETES_SERVICE_HOST": HOST,
             "KUBERNETES_SERVICE_PORT": str(PORT),
         }

@@ -5,16 +5,17 @@ from __future__ import annotations
 import itertools
 import os
 import subprocess
+import sys
 import threading
 from pathlib import Path
 from typing import Any
 
 from streambus_operator.access import files_of
-from tests.deploy.kubernetes.container import Container
+from tests.deploy.kubernetes.container import Container, fields_of
 from tests.deploy.kubernetes.control_plane import CORE, HOST, NAMESPACE, ControlPlane
 
 MISSING_IMAGE = "streambus:missing"
-"""The only image that cannot be pulled. Every other name stands for this checkout."""
+"""The only image that cannot be pulled."""
 VOLUMES = "/api/v1/persistentvolumes"
 CLAIMS = f"{CORE}/persistentvolumeclaims"
 SLICES = f"/apis/discovery.k8s.io/v1/namespaces/{NAMESPACE}/endpointslices"
@@ -35,11 +36,13 @@ class Nodes:
 
     Attributes:
         containers: The running containers, by the name of their pod.
+        images: The Python environment of an image. Every other name stands for this checkout.
     """
 
     def __init__(self, plane: ControlPlane) -> None:
         self._plane = plane
         self.containers: dict[str, Container] = {}
+        self.images: dict[str, Path] = {}
         self._numbers = itertools.count(2)
         self._reported: dict[str, Any] = {}
         for zone in "abc":
@@ -136,7 +139,8 @@ class Nodes:
             volumes = {
                 each["name"]: self._volume(pod, each, folder) for each in pod["spec"]["volumes"]
             }
-            self.containers[name] = Container(pod, number, folder, volumes)
+            installation = self.images.get(spec["image"], Path(sys.prefix))
+            self.containers[name] = Container(pod, number, folder, volumes, installation)
         running, ready = self.containers[name].look()
         state: Any = {"running": {}} if running else {"waiting": {"reason": "CrashLoopBackOff"}}
         status = {
@@ -163,6 +167,10 @@ class Nodes:
             files = {name: content.decode() for name, content in files_of(secret).items()}
         elif "configMap" in volume:
             files = call("GET", f"{CORE}/configmaps/{volume['configMap']['name']}")["data"]
+        elif "downwardAPI" in volume:
+            fields = fields_of(pod)
+            items = volume["downwardAPI"]["items"]
+            files = {each["path"]: fields[each["fieldRef"]["fieldPath"]] for each in items}
         else:  # the projected volume of the service account
             account = f"{CORE}/serviceaccounts/{pod['spec']['serviceAccountName']}"
             token = call("POST", f"{account}/token", {"spec": {}})["status"]["token"]

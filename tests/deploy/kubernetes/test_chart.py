@@ -10,6 +10,7 @@ from streambus_client import Admin, Security
 from streambus_protocol.kafka.messages.metadata import MetadataRequest
 from tests.cluster.background_load import TOPIC, Loads
 from tests.deploy.kubernetes.control_plane import CORE, ControlPlane, eventually
+from tests.deploy.kubernetes.team import ROLLED_OUT, SERVICE
 from tests.repository.conftest import ROOT
 from tests.support.guides import commands
 from tests.support.kafka_client import KafkaClient
@@ -18,9 +19,6 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from tests.deploy.kubernetes.nodes import Nodes
-
-ROLLED_OUT = "kubectl rollout status statefulset/streambus --timeout 10m"
-SERVICE = "streambus:9092"
 
 
 @pytest.mark.timeout(1800)

@@ -1,103 +1,22 @@
 """A team follows the guide through the months after the install, under traffic."""
 
 import os
-import re
 import shutil
 
 import pytest
-import yaml
 
 from streambus_broker.embedded import EmbeddedBroker
-from streambus_client import Admin, Producer, Security
+from streambus_client import Producer
 from streambus_client.errors import ClientError
-from streambus_protocol import COORDINATION_TOPIC
 from tests.broker.conftest import config_for
-from tests.deploy.kubernetes.control_plane import CORE, eventually
-from tests.deploy.kubernetes.nodes import CLAIMS, SLICES
+from tests.deploy.kubernetes.control_plane import eventually
+from tests.deploy.kubernetes.nodes import CLAIMS
+from tests.deploy.kubernetes.team import PODS, ROLLED_OUT, SERVICE
 from tests.deploy.kubernetes.traffic import PARTITIONS, TOPIC, Ledger, Stranger
-from tests.repository.conftest import ROOT
 from tests.support.guides import commands
 
-SERVICE = "streambus:9092"
-PODS = 3
-ROLLED_OUT = "kubectl rollout status statefulset/streambus --timeout 10m"
 INSTALL = commands("kubernetes", "Install")[1].strip()
 FORGETFUL = "streambus deploy/kubernetes --set image=streambus:new"
-
-
-class Team:
-    """Runs the guide's commands in a folder with the chart and ``values.yaml``."""
-
-    def __init__(self, plane, nodes, folder):
-        self.plane = plane
-        self.nodes = nodes
-        self._folder = folder
-        self._values = {}
-        shutil.copytree(ROOT / "deploy/kubernetes", folder / "deploy/kubernetes")
-
-    def set(self, **values):
-        self._values |= values
-        (self._folder / "values.yaml").write_text(yaml.safe_dump(self._values))
-
-    def run(self, script):
-        return self.plane.run(script, self._folder)
-
-    def refusal(self, command):
-        """Run a command that must fail, and must leave the StatefulSet alone."""
-        generation = "kubectl get statefulset streambus -o 'jsonpath={.metadata.generation}'"
-        before = self.run(generation)
-        message = self.run(f"! {command} 2>&1")
-        assert self.run(generation) == before
-        return message
-
-    def follow(self, heading):
-        """Run a section's commands. No kubelet serves ``kubectl exec``, so the node does."""
-        for block in commands("kubernetes", heading):
-            inside = re.match(r"kubectl exec (\S+) -- ([^&\n]+)(?:&&)?", block)
-            if inside:
-                status = self.nodes.containers[inside[1]].execute(inside[2].split()).wait()
-                assert status == 0, inside[0]
-            self.run(block[inside.end() :] if inside else block)
-
-    def admin(self):
-        return Admin(SERVICE, security=self.security)
-
-    @property
-    def security(self):
-        return Security.from_profile(f"{self.plane.folder}/.config/streambus/default")
-
-    def pods(self):
-        return self.plane.items(f"{CORE}/pods")
-
-    def uids(self):
-        return {name: pod["metadata"]["uid"] for name, pod in self.pods().items()}
-
-    def endpoints(self):
-        """The uids of the pods to which the Service routes."""
-        slices = self.plane.items(f"{SLICES}?labelSelector=kubernetes.io/service-name=streambus")
-        found = (each for one in slices.values() for each in one["endpoints"] or ())
-        return {each["targetRef"]["uid"] for each in found if each["conditions"]["ready"]}
-
-    def wait_until_replicated(self):
-        def is_replicated():
-            cluster = admin.describe_cluster()
-            roles = [(each.role, each.state, each.pending) for each in cluster.members]
-            topics = map(admin.describe_topic, (TOPIC, COORDINATION_TOPIC))
-            in_sync = {len(each.in_sync) for topic in topics for each in topic.partitions}
-            is_settled = in_sync == {3} and not cluster.troubles
-            return is_settled and roles == [("voter", "alive", None)] * 3
-
-        with self.admin() as admin:
-            eventually(is_replicated, "three voters, and three replicas in sync")
-
-
-@pytest.fixture
-def team(plane, nodes, tmp_path):
-    leftovers = "kubectl delete pvc,secret --all"
-    plane.run(f"{leftovers}; rm -rf ~/.config/streambus")
-    yield Team(plane, nodes, tmp_path)
-    plane.run(f"kubectl uncordon a b c; helm uninstall streambus; {leftovers}")
-    plane.run("rm -rf ~/.config/streambus")
 
 
 @pytest.mark.timeout(2400)

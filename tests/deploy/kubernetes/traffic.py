@@ -67,7 +67,7 @@ class Ledger(Background):
 
 
 class Stranger(Background):
-    """Asks each of the test's pods for its topics, without a login, with and without TLS.
+    """Asks each broker's pod for its topics, without a login, with and without TLS.
 
     Attributes:
         refused: The addresses that have demanded a login over TLS.
@@ -83,7 +83,8 @@ class Stranger(Background):
     def run(self):
         while not self.ended.wait(1.0):
             for pod in list(self._nodes.containers):
-                self.ask(f"{pod}.streambus-brokers.default.svc:9092")
+                if not pod.startswith("streambus-connect"):
+                    self.ask(f"{pod}.streambus-brokers.default.svc:9092")
 
     def ask(self, address):
         for security in self._ways:
