@@ -29,6 +29,7 @@ ACCELERATED = ("streambus", "streambus_protocol")
 """The distributions that have a wheel with the accelerator, beside the pure one."""
 IMAGES = {"streambus": "streambus", "operator": "streambus-operator"}
 """The name for `images.build` → the name of both the published image and its command."""
+CHART = "deploy/kubernetes"
 _UV_BUILD = (sys.executable, "-m", "uv", "build", "--quiet", "--python", sys.executable)
 
 
@@ -41,6 +42,20 @@ def relative_links(markdown: str) -> list[str]:
     prose = re.sub(r"(?ms)^```.*?^```|`[^`\n]*`", "", markdown)
     targets = re.findall(r"(?m)(?:\]\(|^\[[^]]+\]: +|\b(?:href|src)=\")([^\s)\"]+)", prose)
     return [each for each in targets if not each.startswith(("https://", "http://", "#"))]
+
+
+def uncommitted_files(clone: Path) -> list[str]:
+    """Return the files that would enter a build, but differ from the commit.
+
+    hatchling obeys only the project's own ``.gitignore``, and Helm does not obey it at all.
+    """
+    commands = (
+        ("diff", "--name-only", "HEAD"),
+        ("ls-files", "--others", "--exclude-per-directory=.gitignore"),
+        ("ls-files", "--others", "--", CHART),
+    )
+    listings = (output("git", *words, cwd=clone) for words in commands)
+    return sorted({name for listing in listings for name in listing.splitlines()})
 
 
 def check_version(printed: str, commit: str) -> None:
@@ -100,7 +115,7 @@ def build_single_file(folder: Path, scratch: Path, commit: str) -> None:
 
 def build_chart(folder: Path) -> None:
     """Package the chart, and check the package."""
-    output("helm", "package", "--destination", folder, ROOT / "deploy/kubernetes")
+    output("helm", "package", "--destination", folder, ROOT / CHART)
     [chart] = folder.glob("*.tgz")
     output("helm", "lint", "--strict", chart)
     with tarfile.open(chart) as archive:
@@ -149,6 +164,8 @@ def build(target: Path, stand_in: bool) -> None:
     commit = commit_of(ROOT / "packages/streambus-client/src/streambus_client/_version.py")
     if not commit:
         sys.exit("the files must name their commit, so build them in a git clone")
+    if changed := uncommitted_files(ROOT):
+        sys.exit(f"the files must match their commit, so commit or remove {', '.join(changed)}")
     target.parent.mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory(prefix=".building-", dir=target.parent) as temporary:
         scratch = Path(temporary)

@@ -163,6 +163,25 @@ def test_only_links_that_an_index_breaks_are_relative() -> None:
     assert release_files.relative_links(kept + broken) == ["../a.md", "b.png", "c.svg", "d.md"]
 
 
+def test_the_release_build_finds_every_file_that_is_not_from_the_commit(tmp_path):
+    def write(*names):
+        for name in names:
+            (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+            with (tmp_path / name).open("a") as file:
+                file.write("*.key\n")
+
+    git = "git", "-c", "user.name=test", "-c", "user.email=test@example.com"
+    write(".gitignore", "README.md", "deploy/kubernetes/values.yaml")
+    for words in (["init"], ["add", "."], ["commit", "--no-gpg-sign", "-m", "first"]):
+        run(*git, *words, cwd=tmp_path)
+    write("packages/ignored.key")
+    assert release_files.uncommitted_files(tmp_path) == []
+    changed = ["README.md", "deploy/kubernetes/ca.key", "packages/notes.txt"]
+    write(*changed)
+    (tmp_path / ".git/info/exclude").write_text("notes.txt")
+    assert release_files.uncommitted_files(tmp_path) == changed
+
+
 def test_the_release_build_names_each_missing_program(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
