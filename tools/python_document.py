@@ -1,18 +1,21 @@
 """Write the pages of docs/reference/python: ``python -m tools.python_document``.
 
 The pages are for readers who have only the repository. They give each name's signature and
-docstring, without annotations, and describe a blocking class and its async twin once. The site adds
-the complete form of every public module: see `tools.reference`.
+docstring, without annotations, and describe a blocking class and its async twin once. They omit the
+names that tests/releases/new_names.txt marks as internal. The site adds the complete form of every
+public module: see `tools.reference`.
 """
 
 from __future__ import annotations
 
 import re
 import textwrap
+from functools import cache
 from typing import TYPE_CHECKING, NamedTuple
 
 import griffe
 
+from tests.releases import new_names, surface
 from tools import ROOT
 
 if TYPE_CHECKING:
@@ -95,12 +98,23 @@ def _definition(member: griffe.Object | griffe.Alias) -> griffe.Object:
     return member.final_target if member.is_alias else member
 
 
+@cache
+def _choices() -> tuple[set[str], dict[str, bool]]:
+    released = new_names.released_names(surface.snapshots().values())
+    return released, new_names.choices(new_names.FILE.read_text("utf-8"))
+
+
+def _is_internal(path: str) -> bool:
+    is_private = path.rpartition(".")[2].startswith("_")
+    return is_private or new_names.choice_for(path, *_choices()) is False
+
+
 def _exports(module: griffe.Module) -> dict[str, griffe.Object]:
     """The definitions of a module's public names, in alphabetical order."""
     classes = [name for name, each in module.members.items() if not each.is_alias and each.is_class]
     names = [str(name) for name in module.exports or classes]
-    public = sorted((name for name in names if not name.startswith("_")), key=str.lower)
-    return {name: _definition(module.members[name]) for name in public}
+    public = [name for name in names if not _is_internal(f"{module.path}.{name}")]
+    return {name: _definition(module.members[name]) for name in sorted(public, key=str.lower)}
 
 
 def _docstring(definition: griffe.Object) -> str:
@@ -108,7 +122,8 @@ def _docstring(definition: griffe.Object) -> str:
 
 
 def _inline(text: str) -> str:
-    return " ".join(text.split()).replace("``", "`")
+    without_roles = re.sub(r":(?:class|meth|func):(?=`)", "", text)
+    return " ".join(without_roles.split()).replace("``", "`")
 
 
 def _summary(definition: griffe.Object) -> str:
@@ -168,13 +183,15 @@ def _signature(name: str, function: griffe.Function) -> str:
     return f"`{call}`"
 
 
-def _members(definition: griffe.Class, known: Iterable[griffe.Class]) -> dict[str, griffe.Object]:
-    """A class's public members, without those that one of the ``known`` classes has."""
+def _members(
+    module: str, definition: griffe.Class, known: Iterable[griffe.Class]
+) -> dict[str, griffe.Object]:
+    """The public members of a module's class, without those that a ``known`` class has."""
     omitted = {name for each in known for name in each.all_members}
     return {
         name: _definition(member)
         for name, member in definition.all_members.items()
-        if not name.startswith("_") and name not in omitted
+        if name not in omitted and not _is_internal(f"{module}.{definition.name}.{name}")
     }
 
 
@@ -193,7 +210,7 @@ def _describe_members(owner: str, members: dict[str, griffe.Object]) -> Iterator
             yield from _blocks(_docstring(each))
 
 
-def _describe_class(name: str, exports: dict[str, griffe.Object]) -> Iterator[str]:
+def _describe_class(module: str, name: str, exports: dict[str, griffe.Object]) -> Iterator[str]:
     definition = exports[name]
     if name in _SETTINGS_CLASSES:
         yield f"{_summary(definition)} Its arguments are the [settings](../settings.md)."
@@ -204,19 +221,20 @@ def _describe_class(name: str, exports: dict[str, griffe.Object]) -> Iterator[st
     bases = [base for base in definition.mro() if base in exports.values()]
     if bases:
         yield f"It has the members of `{bases[0].name}`."
-    yield from _describe_members(name, _members(definition, bases))
+    yield from _describe_members(name, _members(module, definition, bases))
 
 
-def _describe_twin(twin: griffe.Class, blocking: griffe.Class) -> Iterator[str]:
+def _describe_twin(module: str, twin: griffe.Class, blocking: griffe.Class) -> Iterator[str]:
     yield f"#### {twin.name}"
     yield f"The form of `{blocking.name}` for async programs. {_summary(twin)}"
-    lacking = [name for name, each in _members(blocking, [twin]).items() if each.is_function]
+    blocking_only = _members(module, blocking, [twin])
+    lacking = [name for name, each in blocking_only.items() if each.is_function]
     if lacking:
         yield f"It lacks `{'`, `'.join(sorted(lacking))}`."
-    yield from _describe_members(twin.name, _members(twin, [blocking]))
+    yield from _describe_members(twin.name, _members(module, twin, [blocking]))
 
 
-def _described(exports: dict[str, griffe.Object]) -> Iterator[str]:
+def _described(module: str, exports: dict[str, griffe.Object]) -> Iterator[str]:
     twins = {f"Async{name}" for name in exports}
     names = [name for name in exports if name not in twins]
     yield ", ".join(f"[{name}](#{name.lower()})" for name in names)
@@ -224,9 +242,9 @@ def _described(exports: dict[str, griffe.Object]) -> Iterator[str]:
         definition = exports[name]
         yield f"### {name}"
         if definition.is_class:
-            yield from _describe_class(name, exports)
+            yield from _describe_class(module, name, exports)
             if f"Async{name}" in exports:
-                yield from _describe_twin(exports[f"Async{name}"], definition)
+                yield from _describe_twin(module, exports[f"Async{name}"], definition)
             continue
         if definition.is_function:
             yield _signature(name, definition)
@@ -245,7 +263,7 @@ def _page(page: Page, code: griffe.ModulesCollection) -> Iterator[str]:
         selected = {name: each for name, each in exports.items() if page.selects(each.path)}
         yield f"## {module}"
         if module in page.described:
-            yield from _described(selected)
+            yield from _described(module, selected)
         else:
             yield _listed(selected)
 

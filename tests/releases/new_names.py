@@ -24,21 +24,32 @@ def clear_public():
     FILE.write_text(re.sub(r"(?m)^ *public\s.*\n?", "", FILE.read_text()))
 
 
-def promised(today, snapshots, chosen):
-    """Return today's surface without its internal names, and the new names that lack a choice."""
-    released, undecided = set(), []
+def released_names(snapshots):
+    """The dotted paths of the names and members that any release has promised."""
+    released = set()
     for snapshot in snapshots:
         for name, facts in snapshot["python"].items():
             released |= {name, *(path_of(name, fact) for fact in facts)}
+    return released
+
+
+def choice_for(path, released, chosen):
+    """Whether a dotted path is public; None if nobody has decided."""
+    if path in released:
+        return True
+    return next((choice for pattern, choice in chosen.items() if fnmatchcase(path, pattern)), None)
+
+
+def promised(today, snapshots, chosen):
+    """Return today's surface without its internal names, and the new names that lack a choice."""
+    released = released_names(snapshots)
+    undecided = []
 
     def is_public(path):
-        if path in released:
-            return True
-        for pattern, choice in chosen.items():
-            if fnmatchcase(path, pattern):
-                return choice
-        undecided.append(path)
-        return False
+        choice = choice_for(path, released, chosen)
+        if choice is None:
+            undecided.append(path)
+        return bool(choice)
 
     python = {
         name: [fact for fact in facts if is_public(path_of(name, fact))]
