@@ -37,7 +37,7 @@ IDENTIFICATION = """
 From 0.8.0 on, `git log --diff-filter=A -- tests/releases/VERSION/surface.json` shows a
 release's commit.
 Later releases keep every public name; [these names](../../tests/releases/new_names.txt) are not
-released yet, or internal.
+released yet, or internal. Pickles are not covered: load them with the release that wrote them.
 
 ## Identify an installation
 
