@@ -147,10 +147,10 @@ class Reservations:
         """Return whether all brokers have reserved the member, and it has no lock at the others."""
         is_idle = True
         for broker_id in self._broker_ids():
-            is_granted, holds_locks = await self._ask(broker_id, member, _LEASE_MS)
-            if not is_granted:
+            response = await self._ask(broker_id, member, _LEASE_MS)
+            if not response.is_granted:
                 return False
-            is_idle &= not holds_locks or broker_id == self._node.config.node_id
+            is_idle &= not response.holds_locks or broker_id == self._node.config.node_id
         return is_idle
 
     def _broker_ids(self) -> list[int]:

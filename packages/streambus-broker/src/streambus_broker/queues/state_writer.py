@@ -129,7 +129,7 @@ class StateWriter:
         may_lose = len(node.state.brokers) > 1 and self._replica.stored.durable < cursor
         if may_lose and (problem := await wait_for_commit(node, self._replica, cursor)):
             return problem
-        error, detail = await self._store.write(change)
+        error, detail, *_ = await self._store.write(change)
         if error == ErrorCode.STALE_QUEUE_STATE or (error and not ErrorCode(error).retriable):
             raise RefusedError(ErrorCode.STALE_QUEUE_STATE, detail or "")
         return detail if error else None

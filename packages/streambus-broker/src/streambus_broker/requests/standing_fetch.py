@@ -119,7 +119,7 @@ class StandingFetch(Wait):
         options = session.options
         read = (options.rack is None and reader.shared_read) or reader.read_partition
         result = read(entry.wanted, log, self._bytes_max, options, False)
-        error, _, end, start, batches, replica, next_offset = result
+        error, _, end, start, batches, replica, next_offset, *_ = result
         if error or replica != NO_REPLICA:
             fetch.refuse(entry, result)
             return False

@@ -93,7 +93,7 @@ class TransactionsApi:
         del call
         number = transaction_coordinator(request.transaction_id)
         coordinator = await self._coordinators.wait_loaded(number)
-        coordinator.transactor.abort(*request)
+        coordinator.transactor.abort(request.transaction_id, request.epoch, request.partition_id)
         await coordinator.committed()
         return AbortTransactionResponse(0, None)
 

@@ -89,7 +89,7 @@ class _SharingPool(AsyncConnectionPool):
         if type(request) is not LookupRequest:
             shared = self._join((call.address, repr(request)), call, gives_up)  # some have dicts
             return await self._wait(shared, call, deadline)
-        [query], wait_ms = request
+        [query], wait_ms, *_ = request
         is_short = len(query.key) <= _SHARED_KEY_BYTES_MAX
         connection = self.ready(call.address)
         if is_short and not wait_ms and connection is not None and connection.is_idle:
@@ -99,7 +99,7 @@ class _SharingPool(AsyncConnectionPool):
             shared = self._join(kind if is_short else object(), call, gives_up)
             index = len(shared.calls) - 1
             try:
-                throttle_ms, records = await self._wait(shared, call, deadline)
+                throttle_ms, records, *_ = await self._wait(shared, call, deadline)
             except RecordTooLargeError:  # the broker has a small request_bytes_max
                 if len(shared.calls) == 1:
                     raise

@@ -188,7 +188,7 @@ def _note_failure(session: Session, topic: str, address: Address, failure: Clien
 
 
 def _record(query: KeyQuery, found: FoundRecord) -> Record | None:
-    _, _, offset, timestamp_ms, value, headers = found
+    _, _, offset, timestamp_ms, value, headers, *_ = found
     if value is None:
         return None
     topic, partition, key, _ = query

@@ -140,7 +140,8 @@ class WriteTxnMarkers(ClusterHandler):
         number = transaction_coordinator(request.transaction_id)
 
         async def serve(_: AbortTransactionRequest) -> AbortTransactionResponse:
-            (await coordinators.wait_loaded(number)).transactor.abort(*request)
+            transactor = (await coordinators.wait_loaded(number)).transactor
+            transactor.abort(request.transaction_id, request.epoch, request.partition_id)
             return AbortTransactionResponse(0, None)
 
         if self.node.state.brokers[leader].level_max < Feature.CHECKED_ABORTS.level:
