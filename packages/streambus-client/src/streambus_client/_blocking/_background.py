@@ -28,7 +28,7 @@ from streambus_client._blocking._futures import wait_for_all
 from streambus_client._blocking._io_loop import ROUND_S_MAX, Steps, Task, in_io_loop
 from streambus_client._blocking._locks import LockTimedOutError, call_locked, clean_up_locked
 from streambus_client._blocking._produce_exchange import ProduceExchange
-from streambus_client._blocking._signal import Signal, is_lock_owned, rearm, wake
+from streambus_client._blocking._signal import Signal, is_lock_owned, rearm, sleep_on, wake
 from streambus_client._blocking._time_limit import current_deadline, limited_s, time_limit
 from streambus_client._callbacks import run_callbacks
 from streambus_client._forks import reset_if_forked
@@ -201,7 +201,7 @@ class BackgroundSender:
         try:
             self.awaited[waiter] = outcome
             if not outcome.is_done_or_split():
-                waiter.acquire(timeout=limited_s(_SHORT_WAIT_S))
+                sleep_on(waiter, limited_s(_SHORT_WAIT_S))
             del self.awaited[waiter]
         except BaseException:  # also if a signal handler has interrupted the previous line
             self.awaited.pop(waiter, None)
@@ -353,9 +353,9 @@ class BackgroundSender:
         if self._stop_requested and self._core.accumulator.empty:
             self._stopping = True
             return False
-        if self._nested or sys.is_finalizing():
+        if self._nested:
             pause_s = _NESTED_PAUSE_S
-        waiter.acquire(timeout=-1 if pause_s is None else min(pause_s, threading.TIMEOUT_MAX))
+        sleep_on(waiter, -1 if pause_s is None else min(pause_s, threading.TIMEOUT_MAX))
         return True
 
     def _maintenance_step(self, waiter: threading.Lock) -> bool:

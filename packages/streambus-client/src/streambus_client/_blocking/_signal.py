@@ -14,7 +14,9 @@ Rules:
 
 from __future__ import annotations
 
+import sys
 import threading
+import time
 from typing import TYPE_CHECKING
 
 from streambus_client._threads import BackgroundThread
@@ -24,6 +26,8 @@ from streambus_client.runtime.system import WAIT_S_MAX
 
 if TYPE_CHECKING:
     from collections.abc import Callable
+
+_FINALIZING_PAUSE_S = 0.005
 
 
 class SharedThread(BackgroundThread):
@@ -75,7 +79,7 @@ class Signal:
         try:
             self.register(waiter)
             while not holds() and (left_s := end_at - monotonic()) > 0:
-                waiter.acquire(timeout=min(left_s, WAIT_S_MAX))
+                sleep_on(waiter, min(left_s, WAIT_S_MAX))
         finally:
             self.unregister(waiter)
 
@@ -107,7 +111,7 @@ class Signal:
                 left_s = WAIT_S_MAX if deadline is None else deadline - monotonic()
                 if left_s <= 0:
                     return False
-                waiter.acquire(timeout=min(left_s, WAIT_S_MAX))
+                sleep_on(waiter, min(left_s, WAIT_S_MAX))
         finally:
             self.unregister(waiter)
 
@@ -116,6 +120,17 @@ def rearm(waiter: threading.Lock) -> None:
     """Hold the caller's waiter lock, so that its next wait blocks until `wake`."""
     if not waiter.locked():  # held if its last wait timed out; gevent would then switch greenlets
         waiter.acquire(blocking=False)
+
+
+def sleep_on(waiter: threading.Lock, timeout_s: float) -> None:
+    """Sleep until `wake` or a timeout, which is -1 for none. It may also return early.
+
+    While Python shuts down, no other thread runs, and since 3.15 a wait for a lock raises.
+    """
+    if sys.is_finalizing():
+        time.sleep(_FINALIZING_PAUSE_S)
+    else:
+        waiter.acquire(timeout=timeout_s)
 
 
 class Latch:
