@@ -45,7 +45,11 @@ class HandlerStatus:
 
 def describe_error(error: BaseException) -> str:
     """An exception's type and message, even if its ``__str__`` raises."""
-    return "".join(traceback.format_exception_only(error)).strip()[:1000]
+    try:
+        lines = traceback.format_exception_only(error)
+    except (ImportError, OSError):  # Python 3.15 imports a module here, which needs a descriptor
+        lines = [repr(error)]
+    return "".join(lines).strip()[:1000]
 
 
 def member_health(
