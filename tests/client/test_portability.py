@@ -20,6 +20,7 @@ for module, names in {
 }.items():
     for name in names.split():
         vars(module).pop(name, None)
+shutil._rmtree_impl = shutil._rmtree_unsafe  # newer Pythons choose this at import, as on Windows
 for name in "fcntl grp pwd resource termios tty uvloop".split():
     sys.modules[name] = None
 socket.socketpair = lambda pair=socket.socketpair: pair(1)  # asyncio's default needs AF_UNIX

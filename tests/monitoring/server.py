@@ -3,6 +3,7 @@
 import json
 import shutil
 import subprocess
+import urllib.error
 import urllib.parse
 import urllib.request
 from contextlib import contextmanager, suppress
@@ -22,8 +23,12 @@ _OPENER = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
 
 def get(url):
-    with _OPENER.open(url, timeout=60) as response:
-        return response.read().decode()
+    try:
+        with _OPENER.open(url, timeout=60) as response:
+            return response.read().decode()
+    except urllib.error.HTTPError as error:
+        error.close()  # it holds the response
+        raise
 
 
 class Prometheus:
