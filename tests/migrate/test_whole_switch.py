@@ -95,6 +95,15 @@ def test_one_active_group_keeps_every_topic_from_switching(source, move, old, ne
     refuse(["rollback"], "cut over")
 
 
+def test_a_moving_group_blocks_the_cutover_whatever_its_members_subscribe_to(source, move, old):
+    """Kafka hides the subscriptions during a rebalance, so they cannot clear a group."""
+    old.create_topic("unplanned", partitions=1)
+    with Consumer(source.address, "unplanned", group="g") as consumer:
+        wait_until(lambda: consumer.poll(timeout=0.1) or old.describe_group("g").members)
+        assert "group g still reads from the source" in move.run(*CUTOVER, code=7)
+    assert states(move) == ["copying"] * 2
+
+
 def test_commit_without_members_during_the_cutover_blocks_it(move, old):
     def commit(message):  # as a consumer with manual assignment does
         if "records are the same" in message:
