@@ -101,6 +101,7 @@ def test_a_moving_group_blocks_the_cutover_whatever_its_members_subscribe_to(sou
     with Consumer(source.address, "unplanned", group="g") as consumer:
         wait_until(lambda: consumer.poll(timeout=0.1) or old.describe_group("g").members)
         assert "group g still reads from the source" in move.run(*CUTOVER, code=7)
+    old.delete_topic("unplanned")  # `status` would warn of it
     assert states(move) == ["copying"] * 2
 
 
