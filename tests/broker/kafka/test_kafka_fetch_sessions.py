@@ -158,8 +158,11 @@ def test_incremental_response_has_only_the_changed_partition(running, writer):
         assert reader.poll({T2: 1}) == {}
 
 
-def test_sessions_that_are_woken_together_keep_their_own_isolation(running, writer):
+def test_sessions_that_are_woken_together_keep_their_own_isolation(running, writer, monkeypatch):
     node, both = running.broker.node, {T0: 0, T1: 0}
+    now_s = node.steady_s()
+    for owner in (node, node.server.scheduler):  # a turn that ends would postpone a session's read
+        monkeypatch.setattr(owner, "steady_s", lambda: now_s)
     with Reader(running, -1) as dirty, Reader(running, -1, 11) as committed:
         writer.produce("t", b"old")
         assert not RawProducer(writer).begin().send("t", b"open").error
