@@ -66,6 +66,9 @@ class Nodes:
         self._thread.join()
         for container in self.containers.values():
             container.remove()
+        # pytest cannot remove a mount point, and its cleanup then fails the whole run.
+        for folder in filter(Path.is_mount, self._plane.folder.glob("volumes/*")):
+            subprocess.run(["umount", "--lazy", str(folder)], check=True)
 
     def _run(self) -> None:
         while not self._closed.wait(1.0):
