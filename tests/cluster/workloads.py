@@ -83,8 +83,9 @@ class Table:
     @staticmethod
     def check_end(records, end):
         """A reader that waits for the record before the end offset receives it."""
-        if max(records) < (0, end - 1):
-            raise CheckFailedError(f"{TABLE} ends at {end}, its last record is {max(records)}")
+        last = max(records, default=(0, -1))
+        if last < (0, end - 1):
+            raise CheckFailedError(f"{TABLE} ends at {end}, its last record is {last}")
 
 
 def last_values(records):
