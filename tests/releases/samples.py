@@ -473,7 +473,8 @@ def read_brokers(brokers, has_format_2=HAS_FORMAT_2):
 def _read_topic(brokers, admin, name):
     topic = admin.describe_topic(name)
     settings = ("retention_ms", "retention_bytes", "max_message_bytes", "cleanup_policy")
-    settings += tuple(key for key in ("partitioner", "key_index") if topic.config.get(key))
+    settings += ("partitioner",) * bool(topic.config.get("partitioner"))
+    settings += ("key_index",) * (topic.config.get("key_index") == "true")
     records = records_of(brokers, name)
     if topic.config["cleanup_policy"] == "compact":  # only the last record of each key is certain
         records = sorted({record[3]: record for record in records}.values())
