@@ -29,7 +29,7 @@ _LISTED = json.loads((FOLDER / "releases.json").read_text())
 NEWEST_FIRST = [folder_name(each) for each in _LISTED]
 LATEST = NEWEST_FIRST[0]
 LAST, BEFORE_LAST = [each for each in _LISTED if "commit" in each][:2]
-"""The newest releases that can be installed. One that is passing the gate has no commit yet."""
+"""The two newest releases with a commit. A release gets its commit after it passes the gate."""
 
 
 def expected_of(release):

@@ -34,7 +34,7 @@ def released_names(snapshots):
 
 
 def choice_for(path, released, chosen):
-    """Whether a dotted path is public; None if nobody has decided."""
+    """Whether a dotted path is public; None if no release and no line of the file covers it."""
     if path in released:
         return True
     return next((choice for pattern, choice in chosen.items() if fnmatchcase(path, pattern)), None)
