@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import shutil
 import threading
 
@@ -90,10 +91,13 @@ def test_a_failure_to_pad_does_not_fail_the_sync():
 
 def test_padding_does_not_overwrite_the_record_of_another_thread(tmp_path, monkeypatch):
     pwrite = system.calls.pwrite
+    log = tmp_path / "tree" / "000001.wal"
 
     def pwrite_late(descriptor, data, offset):
         """Let another thread write between the choice of the offset and the padding."""
-        if not any(data) and writer.ident is None:
+        # Where nothing can be preallocated, a background thread fills the reserve with zeros too.
+        is_padding = not any(data) and os.path.samestat(os.fstat(descriptor), log.stat())
+        if is_padding and writer.ident is None:
             writer.start()
             writer.join(0.2)  # it must wait for the lock
         return pwrite(descriptor, data, offset)
