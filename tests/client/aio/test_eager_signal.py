@@ -22,6 +22,12 @@ def debugging_loop():
     return loop
 
 
+def run(scenario, new_loop=asyncio.SelectorEventLoop):
+    """Choose the loop, because the default one of Windows may not resume a task at once."""
+    with asyncio.Runner(loop_factory=new_loop) as runner:
+        runner.run(scenario)
+
+
 async def waiting(signal, events, name="task"):
     async def wait():
         NAME.set(name)
@@ -60,8 +66,7 @@ def test_only_a_sole_waiter_on_the_standard_loop_resumes_at_once(new_loop, names
         assert all(timer.cancelled() for timer in timers)
 
     events = []
-    with asyncio.Runner(loop_factory=new_loop) as runner:
-        runner.run(scenario())
+    run(scenario(), new_loop)
     assert events == expected
 
 
@@ -74,7 +79,7 @@ def test_no_task_resumes_inside_another():
         await task
 
     events = []
-    asyncio.run(scenario())
+    run(scenario())
     assert events == [("task", True, True)]
 
 
@@ -87,7 +92,7 @@ def test_cancelled_waiter_stays_cancelled():
         await asyncio.wait([task])
         assert task.cancelled()
 
-    asyncio.run(scenario())
+    run(scenario())
 
 
 def test_exit_of_the_resumed_task_ends_the_program():
@@ -98,7 +103,7 @@ def test_exit_of_the_resumed_task_ends_the_program():
         sys.exit(3)
 
     with pytest.raises(SystemExit, match="3"):
-        asyncio.run(scenario())
+        run(scenario())
 
 
 @pytest.mark.parametrize("step", ["remove_done_callback", "set_result", "run"])
@@ -124,5 +129,5 @@ def test_interrupted_notification_still_resumes_the_task_once(step):
         await task
 
     events = []
-    asyncio.run(scenario())
+    run(scenario())
     assert events == ["interrupted", ("task", True, True)]
