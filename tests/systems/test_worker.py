@@ -4,6 +4,7 @@ import os
 import subprocess
 import sys
 from contextlib import contextmanager
+from pathlib import Path
 
 import pytest
 
@@ -27,6 +28,11 @@ async def handle(record):
         os._exit(3)
     if current_attempt() == 1 and job == "hang":
         time.sleep(300)
+"""
+MACOS_WITH_LATE_THREADS = f"""
+import os, runpy, threading, time
+runpy.run_path({str(Path(__file__).parent / "macos" / "sitecustomize.py")!r})
+threading.setprofile(lambda frame, event, function: function is os.killpg and time.sleep(300))
 """
 SETTINGS = """
 import os
@@ -74,6 +80,22 @@ def test_children_are_replaced_and_end_with_the_worker(address, tmp_path):  # no
         assert subprocess_pid != child_pid
         worker.kill()
         assert worker.stdout.read() == ""  # the child and its subprocess have closed the pipe
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="macOS is imitated on Linux")
+def test_subprocess_ends_although_the_child_exits_before_its_thread_runs(address, tmp_path):  # noqa: F811
+    (tmp_path / "tasks.py").write_text(TASKS)
+    (tmp_path / "sitecustomize.py").write_text(MACOS_WITH_LATE_THREADS)
+    with Admin(address) as admin:
+        admin.create_queue("work", "jobs")
+    line = command(address, "worker", "tasks:handle", "--queue", "work", "--processes", "1")
+    path = filter(None, (str(tmp_path), os.environ.get("PYTHONPATH")))
+    variables = os.environ | {"PYTHONPATH": os.pathsep.join(path)}
+    with started(line, tmp_path, env=variables) as worker, Producer(address) as producer:
+        producer.send("jobs", b"start")
+        assert worker.stdout.readline().startswith("start ")
+        worker.kill()
+        assert worker.stdout.read() == ""
 
 
 @pytest.mark.skipif(sys.platform == "linux", reason="Linux reports memory")

@@ -18,7 +18,7 @@ from streambus_broker.processes.channel import Channel, Exit
 from streambus_broker.processes.resizing import Resizer
 from streambus_broker.processes.settings import format_addresses
 from streambus_broker.security.principal import Principal
-from streambus_client.runtime.children import die_with_parent, prepare_child
+from streambus_client.runtime.children import die_if_orphaned, die_with_parent, prepare_child
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -48,7 +48,8 @@ class Agent:
         given = json.loads(assignment)
         if given["build"] != BUILD:
             sys.exit(Exit.OUTDATED)
-        die_with_parent(given["lifeline"])
+        self._lifeline: int = given["lifeline"]
+        die_with_parent(self._lifeline)
         prepare_child()
         self.config = BrokerConfig(**given["settings"])
         self._handlers: dict[str, Callable[..., Any]] = {"ping": lambda: None}
@@ -60,6 +61,7 @@ class Agent:
 
         async def serve() -> None:
             await self.channel.serve()
+            die_if_orphaned(self._lifeline)
             os._exit(1)
 
         self._handlers["stop"] = stop

@@ -14,7 +14,7 @@ from streambus_client._security import Security
 from streambus_client._worker.application import Application, describe_load_error
 from streambus_client._worker.lifecycle import Lifecycle, create_django_caches
 from streambus_client._worker.messages import LENGTH, READ_BYTES, SUCCESS, Report, decode, encode
-from streambus_client.runtime.children import die_with_parent, prepare_child
+from streambus_client.runtime.children import die_if_orphaned, die_with_parent, prepare_child
 from streambus_client.runtime.logins import LoginHistory
 from streambus_client.runtime.system import (
     leave_shutdown_to_parent,
@@ -46,6 +46,7 @@ def main(channel_fd: int, lifeline: int) -> None:
             channel.sendall(encode(application.topics))
             login.has_succeeded = True  # a job comes only after the parent has logged in
             _serve(channel, lifecycle, shares_context=setup.shares_context)
+    die_if_orphaned(lifeline)
 
 
 def _serve(channel: socket.socket, lifecycle: Lifecycle, *, shares_context: bool) -> None:

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING
 
 from streambus_client.runtime.system import (
     abort_process,
+    die_if_orphaned,
     die_with_parent,
     keep_exit_codes,
     kill_group,
@@ -32,6 +33,7 @@ __all__ = [
     "STACK_DUMP_S",
     "ProcessGroup",
     "SupervisorClock",
+    "die_if_orphaned",
     "die_with_parent",
     "keep_exit_codes",
     "open_lifeline",

@@ -551,15 +551,23 @@ def die_with_parent(lifeline_fd: int) -> None:
     import signal
     import threading
 
-    def kill_if_closed(timeout_s: float | None) -> None:
-        if wait_readable([lifeline_fd], timeout_s):
-            os.killpg(0, signal.SIGKILL)
-
     os.set_inheritable(lifeline_fd, False)
     if hasattr(fcntl, "F_SETSIG"):
         fcntl.fcntl(lifeline_fd, fcntl.F_SETOWN, -os.getpgrp())
         fcntl.fcntl(lifeline_fd, fcntl.F_SETSIG, signal.SIGKILL)
         fcntl.fcntl(lifeline_fd, fcntl.F_SETFL, os.O_ASYNC)
-        kill_if_closed(0)
+        die_if_orphaned(lifeline_fd)
     else:
-        threading.Thread(target=kill_if_closed, args=(None,), daemon=True).start()
+        threading.Thread(target=die_if_orphaned, args=(lifeline_fd, None), daemon=True).start()
+
+
+def die_if_orphaned(lifeline_fd: int, timeout_s: float | None = 0) -> None:
+    """Kill this process group if the parent's end of the lifeline closes within the timeout.
+
+    A child calls this before it exits because its channel has closed. On macOS it could otherwise
+    exit before the thread of `die_with_parent` has run, and leave its subprocesses running.
+    """
+    import signal
+
+    if sys.platform != "win32" and wait_readable([lifeline_fd], timeout_s):
+        os.killpg(0, signal.SIGKILL)
