@@ -93,7 +93,7 @@ class KafkaClient:
         configs = tuple(map(CreatableTopicConfig._make, (config or {}).items()))
         wanted = CreatableTopic(topic, partitions, 1, configs=configs)
         response = self.ask(CreateTopicsRequest((wanted,), 30_000), 7)
-        assert [one.error_code for one in response.topics] == [0]
+        assert [one.error_code for one in response.topics] == [0], response
         deadline = time.monotonic() + ANSWER_SECONDS
         while self.fetch(topic).error_code:  # Kafka's leader learns of it a moment later
             assert time.monotonic() < deadline
