@@ -2,20 +2,13 @@
 exec </dev/null
 
 find_python() {
-    local candidate
-    # A distribution's optimised build runs the tests about a fifth faster than a plain one from source.
-    if [[ -z "${PYTHON:-}" ]] && /usr/bin/python3 -c 'import ensurepip, os, sys, sysconfig
-assert sys.version_info >= (3, 11) and os.path.exists(sysconfig.get_config_h_filename())' 2>/dev/null; then
-        echo /usr/bin/python3
-        return
-    fi
-    for candidate in ${PYTHON:+"$PYTHON"} python3 python3.11 python3.12 python3.13 python; do
-        if "$candidate" -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null; then
-            echo "$candidate"
-            return
-        fi
+    local candidate wanted
+    wanted="$(<.python-version)"
+    for candidate in ${PYTHON:+"$PYTHON"} "python$wanted" python3 python; do
+        "$candidate" -c 'import sys; assert sys.version_info >= (3, 14); print(sys.executable)' \
+            2>/dev/null && return
     done
-    echo "ci: no Python 3.11 or newer on PATH; set PYTHON to one" >&2
+    echo "ci: no Python 3.14 or newer on PATH; set PYTHON to one" >&2
     return 1
 }
 
@@ -24,8 +17,9 @@ say() { printf '\n== %s\n' "$*"; }
 python="$(find_python)"
 say "python: $("$python" -c 'import sys; print(sys.executable, sys.version.split()[0])')"
 
-# Recreate the tools environment if its interpreter is missing, as after moving the clone.
-if ! .tools/bin/python -c 'import pip' 2>/dev/null; then
+# Recreate the tools environment if its interpreter is missing, as after moving the clone, or differs.
+if [[ "$(.tools/bin/python -c 'import pip, sys; print(sys.version)' 2>/dev/null)" != \
+    "$("$python" -c 'import sys; print(sys.version)')" ]]; then
     "$python" -m venv --clear .tools
 fi
 .tools/bin/python -m pip install --quiet --disable-pip-version-check hatch uv
@@ -58,6 +52,11 @@ apt_install() { # apt_install PROGRAM PACKAGE: as root on Debian, install it if 
         { apt-get update -q && apt-get install -y -q --no-install-recommends "$2"; } >/dev/null ||
             echo "   $2 is unavailable: the tests that need it will be skipped"
     fi
+}
+
+install_uwsgi() { # it embeds one version of Python, so a distribution's build rarely fits
+    .tools/bin/python -m pip install --quiet --disable-pip-version-check uwsgi ||
+        echo "   uWSGI could not be compiled: the tests that need it will be skipped"
 }
 
 has_postgres() { # looks where tests/support/postgres.py does

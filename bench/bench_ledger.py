@@ -53,9 +53,9 @@ class Entry(NamedTuple):
 
 def setup_mismatch() -> str | None:
     """Why counts taken here cannot be compared with the recorded ones; None if they can."""
-    if (sys.platform, sys.implementation.cache_tag) != ("linux", "cpython-311"):
+    if (sys.platform, sys.implementation.cache_tag) != ("linux", "cpython-314"):
         return (
-            "the counts are recorded on Linux with CPython 3.11; other versions' bytecodes differ"
+            "the counts are recorded on Linux with CPython 3.14; other versions' bytecodes differ"
         )
     return None if machine()["accelerator"] else "the counts are recorded with the accelerator"
 

@@ -46,7 +46,7 @@ STEPS = {
         "$HATCH" run test-release --tier real-time""",
     "separate": """
         "$HATCH" run test-release --applications -n 4 --dist worksteal -m 'not real_time'""",
-    # The newest Python skips these tests, because the counts are those of CPython 3.11.
+    # The newest Python skips these tests, because the counts are those of CPython 3.14.
     "ledger": '"$HATCH" run pytest tests/repository/test_bench_ledger.py $JUNIT',
     "mutants": '"$HATCH" run mutants all',
     "accelerator": '"$HATCH" run fuzz protocol accelerator',

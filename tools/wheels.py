@@ -14,11 +14,11 @@ import tomllib
 
 from tools import ROOT
 
-PYTHONS = ("3.11", "3.12", "3.13", "3.14", "3.15")
+PYTHONS = ("3.14", "3.15")
 MACHINES = ("x86_64", "aarch64")
 SYSTEMS = ("manylinux_2_28", "unknown-linux-musl", "apple-darwin")
 OLDEST_MACOS = "13.0"
-TEST_PYTHONS = ("3.11", "3.12", "3.13", "3.14")
+TEST_PYTHONS = ("3.14",)
 OLDEST_MACOS_FOR_TESTS = "14.0"
 
 

@@ -20,7 +20,8 @@ def compile_accelerator(folder: Path, *flags: str) -> Path:
     """Compile the module into a folder, and return its path."""
     if sys.implementation.name != "cpython" or sysconfig.get_config_var("Py_GIL_DISABLED"):
         raise OSError("this interpreter lacks the stable ABI")
-    command = [*shlex.split(os.environ.get("CC") or "cc"), "-O2", "-shared", "-fPIC", *flags]
+    command = shlex.split(os.environ.get("CC") or "cc")
+    command += ["-std=c23", "-O2", "-shared", "-fPIC", *flags]
     if sys.platform == "darwin":
         command += ["-undefined", "dynamic_lookup"]
     command += shlex.split(os.environ.get("CFLAGS", ""))
@@ -56,4 +57,4 @@ class Accelerator(BuildHookInterface):  # type: ignore[type-arg]  # varies with 
             if sys.platform == "darwin":  # installers know only major versions of macOS
                 platform = f"macosx_11_0_{os.uname().machine}"
             build_data["force_include"][str(module)] = f"streambus_protocol/{_MODULE}"
-            build_data.update(pure_python=False, tag=f"cp311-abi3-{platform}")
+            build_data.update(pure_python=False, tag=f"cp314-abi3-{platform}")

@@ -59,7 +59,7 @@ class ClientFactory:
             async with awaited(*arguments, **options) as client:
                 yield client
 
-    async def iterate(self, things: Any) -> AsyncGenerator[Any, None]:
+    async def iterate(self, things: Any) -> AsyncGenerator[Any]:
         if self.blocking:
             iterator: Iterator[Any] = iter(things)
             for thing in iterator:

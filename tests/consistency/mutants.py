@@ -5,8 +5,7 @@ import contextlib
 import itertools
 import logging
 import re
-from collections.abc import Callable
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from tests.cluster.mutant_injection import injected
 from tests.consistency.kafka_workloads import KafkaSends, KafkaTransfers
@@ -14,6 +13,9 @@ from tests.consistency.scenario import DAY_MS, ConsistencyScenario
 from tests.consistency.workloads import Billing, Commits, Sends, Transfers
 from tests.support.history import CheckFailedError
 from tests.support.seeded_bugs import Mutant
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
 
 
 class Bug(NamedTuple):

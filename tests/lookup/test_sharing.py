@@ -2,7 +2,6 @@
 
 import asyncio
 import gc
-import sys
 from contextlib import asynccontextmanager
 from types import SimpleNamespace
 
@@ -277,7 +276,6 @@ def test_close_ends_waiting_gets_at_once(turns):
     simulate(scenario)
 
 
-@pytest.mark.skipif(sys.version_info < (3, 12), reason="eager tasks came with Python 3.12")
 def test_gets_share_requests_with_eager_tasks(requests, broker, producer, new_topic):
     topic = new_topic()
     producer.submit_many(topic, KEYS[:50], KEYS[:50]).result()

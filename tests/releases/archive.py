@@ -40,8 +40,7 @@ def expected_of(release):
 def unpack(release, sample, folder, file=SAMPLES):
     with tarfile.open(FOLDER / release / file) as archive:
         members = (each for each in archive if each.name.split("/")[0] == sample)  # in one pass
-        archive.extraction_filter = getattr(tarfile, "tar_filter", None)  # since Python 3.11.4
-        archive.extractall(folder, members)
+        archive.extractall(folder, members, filter="tar")
     return folder / sample
 
 

@@ -3,11 +3,14 @@
 import shutil
 import subprocess
 import sys
-from pathlib import Path
+from typing import TYPE_CHECKING
 
 import pytest
 
 from tests.repository.conftest import ROOT
+
+if TYPE_CHECKING:
+    from pathlib import Path
 
 BREACHES = [
     ("streambus_storage", "import streambus_protocol", "streambus_protocol"),

@@ -105,7 +105,7 @@ def test_wheel_contains_modules_and_metadata(built: dict[str, Path], name: str) 
     unexpected = {path.split("/")[0] for path in files} - {package, metadata_path.split("/")[0]}
     assert not unexpected, f"the wheel would also install {unexpected}"
     assert any(path.endswith("licenses/LICENSE") for path in files)
-    assert metadata["Requires-Python"] == ">=3.11"
+    assert metadata["Requires-Python"] == ">=3.14"
     assert metadata["License-Expression"] == "Apache-2.0"
     assert "#" in str(metadata.get_payload()), "the README is the description"
 
@@ -114,8 +114,6 @@ def test_wheel_contains_modules_and_metadata(built: dict[str, Path], name: str) 
 def test_sdist_builds_again(built: dict[str, Path], name: str, tmp_path: Path) -> None:
     (sdist,) = built[name].glob("*.tar.gz")
     with tarfile.open(sdist) as archive:
-        # Python 3.11.0 to 3.11.3 know no filters, and need none for an archive that we just built.
-        archive.extraction_filter = getattr(tarfile, "data_filter", lambda member, _: member)
         archive.extractall(tmp_path)
     (unpacked,) = tmp_path.iterdir()
     run(

@@ -1,8 +1,7 @@
 """The benchmark table: ratios, verdicts, medians and the JSON that others read."""
 
 import json
-from collections.abc import Callable
-from pathlib import Path
+from typing import TYPE_CHECKING
 
 import pytest
 
@@ -21,6 +20,10 @@ from bench.report import (
     ratio_at_least,
     ratio_at_most,
 )
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from pathlib import Path
 
 
 @pytest.mark.parametrize(

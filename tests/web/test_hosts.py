@@ -74,7 +74,8 @@ HOSTS = {
 @cache
 def uwsgi_command():
     """Return the command of a uWSGI that embeds this version of Python, or None."""
-    program = shutil.which("uwsgi") or shutil.which("uwsgi-core")
+    path = os.pathsep.join([str(ROOT / ".tools/bin"), *os.get_exec_path()])
+    program = shutil.which("uwsgi", path=path) or shutil.which("uwsgi-core")
     if program is None:
         return None
     version = ".".join(map(str, sys.version_info[:2]))
@@ -89,7 +90,7 @@ def uwsgi_command():
 
 def command_of(program):
     if program == "uwsgi":
-        return uwsgi_command() or pytest.skip("needs uWSGI for this Python: uwsgi-plugin-python3")
+        return uwsgi_command() or pytest.skip("needs uWSGI for this Python: pip install uwsgi")
     if importlib.util.find_spec(program) is None:
         pytest.skip(f"needs {program}")
     return [sys.executable, "-m", program]

@@ -39,7 +39,7 @@ needs_compiler = pytest.mark.skipif(not shutil.which("cc"), reason="no C compile
 
 @pytest.fixture(scope="module", params=["own headers", "newest headers"])
 def library(request, tmp_path_factory):
-    """The compiled module. A wheel is tagged for Python 3.11, whichever Python has built it."""
+    """The compiled module. A wheel is tagged for Python 3.14, whichever Python has built it."""
     if not shutil.which("cc"):
         pytest.skip("no C compiler")
     flags = []
@@ -169,7 +169,7 @@ def test_a_wheel_has_the_accelerator_only_if_it_works(compiler, wanted, result, 
     assert (code != 0) == (result == "failed")
     if code == 0:
         (wheel,) = tmp_path.glob("*.whl")
-        assert ("-py3-none-any" if result == "pure" else "-cp311-abi3-") in wheel.name
+        assert ("-py3-none-any" if result == "pure" else "-cp314-abi3-") in wheel.name
         with zipfile.ZipFile(wheel) as archive:
             archive.extractall(tmp_path)
         program = """from streambus_protocol import HAS_ACCELERATOR, kafka

@@ -6,11 +6,9 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from importlib import import_module
 from types import GenericAlias
-from typing import TYPE_CHECKING, Any, Generic, Literal, NamedTuple, Protocol, TypeAlias
+from typing import TYPE_CHECKING, Any, Generic, Literal, NamedTuple, Protocol, TypeAlias, TypeVar
 
 if TYPE_CHECKING:
-    from typing_extensions import TypeVar
-
     from streambus_client._waits import Waiting
 
     K = TypeVar("K", default=bytes | None)
@@ -21,9 +19,7 @@ if TYPE_CHECKING:
     class KeyValueGeneric(Generic[K, V]):
         """The base of a class that is generic in its records' key and value."""
 
-else:  # only type checkers need the defaults, which `typing` lacks before Python 3.13
-    from typing import TypeVar
-
+else:  # only type checkers need the defaults
     K, V = TypeVar("K"), TypeVar("V")
     # Python does not enforce a bound. pydantic and msgspec use it for a bare `Record`.
     K_co = TypeVar("K_co", covariant=True, bound=bytes | None)

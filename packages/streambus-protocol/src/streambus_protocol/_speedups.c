@@ -4,21 +4,10 @@
  * anything else, Python decides and reports the error. The input is untrusted, so every read goes
  * through a Reader, or follows a check of the size.
  */
-#define Py_LIMITED_API 0x030B0000
-#define PY_SSIZE_T_CLEAN
+#define Py_LIMITED_API 0x030E0000
 #include <Python.h>
-#include <stdbool.h>
 #include <stdint.h>
 #include <string.h>
-
-/* The headers of Python 3.13 and later ignore PY_SSIZE_T_CLEAN, so a module built with them would
- * fail at each "#" format in 3.11 and 3.12. These two symbols are in every version's stable ABI. */
-#ifndef PyArg_ParseTuple
-PyAPI_FUNC(int) _PyArg_ParseTuple_SizeT(PyObject *, const char *, ...);
-PyAPI_FUNC(PyObject *) _Py_BuildValue_SizeT(const char *, ...);
-#define PyArg_ParseTuple _PyArg_ParseTuple_SizeT
-#define Py_BuildValue _Py_BuildValue_SizeT
-#endif
 
 typedef struct {
     const uint8_t *at, *end; /* at <= end */
@@ -61,7 +50,7 @@ static inline void store(uint8_t *at, int size, uint64_t number) {
     for (; size--; number >>= 8) at[size] = (uint8_t)number;
 }
 
-/* Appends a new reference to a list; false if that fails, or if it is NULL. */
+/* Appends a new reference to a list; false if that fails, or if it is nullptr. */
 static bool append_new(PyObject *list, PyObject *item) {
     bool done = item && PyList_Append(list, item) == 0;
     Py_XDECREF(item);
@@ -104,7 +93,7 @@ static bool check_section(Reader batch, int64_t count, int64_t *largest) {
 static PyObject *check_records(PyObject *Py_UNUSED(module), PyObject *arguments) {
     Py_buffer data;
     Py_ssize_t count, start;
-    if (!PyArg_ParseTuple(arguments, "y*nn", &data, &count, &start)) return NULL;
+    if (!PyArg_ParseTuple(arguments, "y*nn", &data, &count, &start)) return nullptr;
 
     int64_t largest = 0;
     bool valid = count > 0 && data.len > 0;
@@ -113,8 +102,7 @@ static PyObject *check_records(PyObject *Py_UNUSED(module), PyObject *arguments)
         valid = skip(&batch, start) && check_section(batch, count, &largest);
     }
     PyBuffer_Release(&data);
-    /* Not Py_RETURN_NONE: the headers of Python 3.12 omit the reference that 3.11 needs. */
-    return valid ? PyLong_FromLongLong(largest) : Py_BuildValue("");
+    return valid ? PyLong_FromLongLong(largest) : Py_NewRef(Py_None);
 }
 
 /* --- wrap_regular: see _stored.py. The layouts are in _record_batch.py and header.py. --- */
@@ -124,7 +112,7 @@ enum { TRANSACTIONAL = 16, CODEC_MAX = 4, RECORDS_MAX = 1000000 };
 
 static bool checksum(PyObject *function, const uint8_t *at, Py_ssize_t size, uint64_t *sum) {
     PyObject *view = PyMemoryView_FromMemory((char *)at, size, PyBUF_READ);
-    PyObject *found = view ? PyObject_CallFunctionObjArgs(function, view, NULL) : NULL;
+    PyObject *found = view ? PyObject_CallFunctionObjArgs(function, view, nullptr) : nullptr;
     *sum = found ? PyLong_AsUnsignedLongLong(found) : 0;
     Py_XDECREF(view);
     Py_XDECREF(found);
@@ -175,25 +163,25 @@ static PyObject *read_header(PyObject *new_header, const uint8_t *at) {
                                             : PyLong_FromLongLong(numbers[index]);
         if (!field || PyTuple_SetItem(fields, index, field) < 0) Py_CLEAR(fields);
     }
-    PyObject *header = fields ? PyObject_CallFunctionObjArgs(new_header, fields, NULL) : NULL;
+    PyObject *header = fields ? PyObject_CallFunctionObjArgs(new_header, fields, nullptr) : nullptr;
     Py_XDECREF(fields);
     return header;
 }
 
 static PyObject *wrap_regular(PyObject *Py_UNUSED(module), PyObject *arguments) {
-    PyObject *crc32c, *xxh3, *new_header, *stored = NULL, *result = NULL;
+    PyObject *crc32c, *xxh3, *new_header, *stored = nullptr, *result = nullptr;
     Py_buffer batch;
     Py_ssize_t bytes_max;
     int check_inside;
     if (!PyArg_ParseTuple(arguments, "OOOy*pn", &crc32c, &xxh3, &new_header, &batch, &check_inside,
-                          &bytes_max)) return NULL;
+                          &bytes_max)) return nullptr;
 
     const uint8_t *in = batch.buf;
     Py_ssize_t size = batch.len - KAFKA_HEADER_BYTES + STORED_HEADER_BYTES;
     uint64_t sum;
     if (batch.len <= bytes_max && is_regular(in, batch.len, check_inside)
         && checksum(crc32c, in + 21, batch.len - 21, &sum) && sum == load(in + 17, 4)
-        && (stored = PyBytes_FromStringAndSize(NULL, size))) {
+        && (stored = PyBytes_FromStringAndSize(nullptr, size))) {
         uint8_t *out = (uint8_t *)PyBytes_AsString(stored);
         write_stored(out, size, in);
         if (checksum(xxh3, out + 20, size - 20, &sum)) {
@@ -203,7 +191,7 @@ static PyObject *wrap_regular(PyObject *Py_UNUSED(module), PyObject *arguments) 
     }
     Py_XDECREF(stored);
     PyBuffer_Release(&batch);
-    return result || PyErr_Occurred() ? result : Py_BuildValue("");
+    return result || PyErr_Occurred() ? result : Py_NewRef(Py_None);
 }
 
 /* --- split_produce and join_produced: see _produce.py --- */
@@ -248,7 +236,7 @@ static bool split_topic(Request *request, bool has_id, Py_ssize_t *entries_left)
     if (!skip(reader, size) || !read_length(reader, &count) || count >= *entries_left) return false;
     *entries_left -= (Py_ssize_t)count + 1;
     PyObject *topic = Py_BuildValue(has_id ? "y#" : "s#", name, (Py_ssize_t)size);
-    bool valid = topic != NULL;
+    bool valid = topic != nullptr;
     while (valid && count--) valid = split_partition(request, topic);
     Py_XDECREF(topic);
     return valid && skip_empty_tags(reader);
@@ -272,14 +260,14 @@ static PyObject *split_produce(PyObject *Py_UNUSED(module), PyObject *arguments)
     Py_buffer frame;
     Py_ssize_t at, entries_max;
     int has_ids;
-    if (!PyArg_ParseTuple(arguments, "y*npn", &frame, &at, &has_ids, &entries_max)) return NULL;
+    if (!PyArg_ParseTuple(arguments, "y*npn", &frame, &at, &has_ids, &entries_max)) return nullptr;
 
     const uint8_t *start = frame.buf;
     Request request = {.reader = {start, start + frame.len}, .start = start};
     bool valid = (request.view = PyMemoryView_FromObject(frame.obj))
                  && (request.batches = PyList_New(0)) && (request.outline = PyList_New(0))
                  && split_topics(&request, at, has_ids, entries_max);
-    PyObject *result = valid ? PyTuple_Pack(2, request.batches, request.outline) : NULL;
+    PyObject *result = valid ? PyTuple_Pack(2, request.batches, request.outline) : nullptr;
     Py_XDECREF(request.view);
     Py_XDECREF(request.batches);
     Py_XDECREF(request.outline);
@@ -316,14 +304,14 @@ static bool extend_by_result(PyObject *array, PyObject *result, size_t size) {
 }
 
 static PyObject *join_produced(PyObject *Py_UNUSED(module), PyObject *arguments) {
-    PyObject *outline, *results, *array = NULL, *frame = NULL;
+    PyObject *outline, *results, *array = nullptr, *frame = nullptr;
     const char *result_end, *end;
     Py_ssize_t result_bytes, result_end_bytes, end_bytes;
     if (!PyArg_ParseTuple(arguments, "OOny#y#", &outline, &results, &result_bytes, &result_end,
-                          &result_end_bytes, &end, &end_bytes)) return NULL;
+                          &result_end_bytes, &end, &end_bytes)) return nullptr;
 
     bool valid = (results = PySequence_Tuple(results))
-                 && (array = PyByteArray_FromStringAndSize(NULL, 4)) && extend_by_item(array, outline, 0);
+                 && (array = PyByteArray_FromStringAndSize(nullptr, 4)) && extend_by_item(array, outline, 0);
     for (Py_ssize_t index = 0; valid && index < PyTuple_Size(results); index++) {
         valid = extend_by_item(array, outline, index + 1)
                 && extend_by_result(array, PyTuple_GetItem(results, index), (size_t)result_bytes)
@@ -373,15 +361,15 @@ static uint8_t *restore_batch(uint8_t *to, const uint8_t *from, Py_ssize_t lengt
 static PyObject *restore_batches(PyObject *Py_UNUSED(module), PyObject *arguments) {
     const uint8_t *data; /* read twice, so the caller passes immutable bytes */
     Py_ssize_t end, start, length, size = 0;
-    if (!PyArg_ParseTuple(arguments, "y#n", &data, &end, &start)) return NULL;
+    if (!PyArg_ParseTuple(arguments, "y#n", &data, &end, &start)) return nullptr;
 
     Py_ssize_t stop = start;
     while (stop >= 0 && stop < end && (length = stored_length(data + stop, end - stop))) {
         stop += length;
         size += length - STORED_HEADER_BYTES + KAFKA_HEADER_BYTES;
     }
-    PyObject *restored = PyBytes_FromStringAndSize(NULL, size);
-    if (!restored) return NULL;
+    PyObject *restored = PyBytes_FromStringAndSize(nullptr, size);
+    if (!restored) return nullptr;
     uint8_t *to = (uint8_t *)PyBytes_AsString(restored);
     for (Py_ssize_t at = start; at < stop; at += length) {
         length = stored_length(data + at, end - at);
@@ -419,14 +407,14 @@ static inline Kind read_item(Reader *reader, int64_t *number) {
     return (kind == BINARY || kind == TEXT) && !skip(reader, *number) ? INVALID : kind;
 }
 
-/* Finds the entries of each column; `at` is NULL for an absent one. */
+/* Finds the entries of each column; `at` is nullptr for an absent one. */
 static bool find_columns(Reader reader, int64_t count, Reader *columns) {
     int64_t number;
     if (read_item(&reader, &number) != ARRAY || number != COLUMNS) return false;
     for (int index = 0; index < COLUMNS; index++) {
         Kind kind = read_item(&reader, &number);
         if (kind == ARRAY ? number != count : kind != NIL || index == VALUES) return false;
-        columns[index] = (Reader){kind == ARRAY ? reader.at : NULL, reader.end};
+        columns[index] = (Reader){kind == ARRAY ? reader.at : nullptr, reader.end};
         for (int64_t left = kind == ARRAY ? count : 0; left; left--) {
             if (!(kind = read_item(&reader, &number)) || (kind == ARRAY && number > FLAT_HEADERS_MAX)) return false;
             if (kind == ARRAY) left += number;
@@ -484,30 +472,30 @@ static Py_ssize_t native_length(const uint8_t *at, Py_ssize_t left) {
     return valid && count && count <= RECORDS_MAX && count < length ? (Py_ssize_t)length : 0;
 }
 
-/* Returns the end of the translated batch, which still lacks its checksum; NULL if it is irregular. */
+/* Returns the end of the translated batch, which still lacks its checksum; nullptr if it is irregular. */
 static uint8_t *translate_batch(uint8_t *start, const uint8_t *from, Py_ssize_t length) {
     Reader columns[COLUMNS];
     int64_t count = (int64_t)load(from + 28, 4), last = (int64_t)load(from + 32, 4), offset = -1;
     bool is_thinned = from[27] & THINNED;
     uint8_t *to = start + KAFKA_HEADER_BYTES;
-    if (!find_columns((Reader){from + NATIVE_HEADER_BYTES, from + length}, count, columns)) return NULL;
+    if (!find_columns((Reader){from + NATIVE_HEADER_BYTES, from + length}, count, columns)) return nullptr;
     for (int64_t index = 0; index < count; index++) {
-        if (!write_record(&to, columns, &offset) || (!index && offset && !is_thinned)) return NULL;
+        if (!write_record(&to, columns, &offset) || (!index && offset && !is_thinned)) return nullptr;
     }
     restore_header(start, from, (size_t)(to - start - KAFKA_HEADER_BYTES));
     store(start + 21, 2, (from[27] & 1 ? TRANSACTIONAL : 0) | (from[27] & 4 ? 8 /* append time */ : 0));
-    return offset == last || (is_thinned && offset < last) ? to : NULL;
+    return offset == last || (is_thinned && offset < last) ? to : nullptr;
 }
 
 static PyObject *translate_batches(PyObject *Py_UNUSED(module), PyObject *arguments) {
     PyObject *crc32c;
     const uint8_t *data; /* read twice, so the caller passes immutable bytes */
-    uint8_t *output = NULL, *end;
+    uint8_t *output = nullptr, *end;
     Py_ssize_t size, at, length, used = 0, capacity = 0;
     long long budget;
     unsigned short record_cost;
     uint64_t sum;
-    if (!PyArg_ParseTuple(arguments, "Oy#nLH", &crc32c, &data, &size, &at, &budget, &record_cost)) return NULL;
+    if (!PyArg_ParseTuple(arguments, "Oy#nLH", &crc32c, &data, &size, &at, &budget, &record_cost)) return nullptr;
 
     for (; budget > 0 && at >= 0 && at < size && (length = native_length(data + at, size - at)); at += length) {
         Py_ssize_t count = (Py_ssize_t)load(data + at + 28, 4), needed = length + count * RECORD_GROWTH_MAX;
@@ -521,7 +509,7 @@ static PyObject *translate_batches(PyObject *Py_UNUSED(module), PyObject *argume
         used = end - output;
         budget -= length - NATIVE_HEADER_BYTES + (long long)count * record_cost;
     }
-    PyObject *result = PyErr_Occurred() ? NULL : Py_BuildValue("y#nL", used ? (char *)output : "", used, at, budget);
+    PyObject *result = PyErr_Occurred() ? nullptr : Py_BuildValue("y#nL", used ? (char *)output : "", used, at, budget);
     PyMem_Free(output);
     return result;
 }
@@ -530,29 +518,29 @@ static PyObject *translate_batches(PyObject *Py_UNUSED(module), PyObject *argume
 
 /* A column is (type, low, high). Of nested lists, only empty ones are accepted. */
 static PyObject *convert_field(PyObject *field, PyObject *column) {
-    if (!field || (PyObject *)Py_TYPE(field) != PyTuple_GetItem(column, 0)) return NULL;
-    if (PyList_CheckExact(field)) return PyList_Size(field) ? NULL : PyTuple_New(0);
+    if (!field || (PyObject *)Py_TYPE(field) != PyTuple_GetItem(column, 0)) return nullptr;
+    if (PyList_CheckExact(field)) return PyList_Size(field) ? nullptr : PyTuple_New(0);
     bool valid = !PyLong_CheckExact(field)
                  || (PyObject_RichCompareBool(field, PyTuple_GetItem(column, 1), Py_GE) > 0
                      && PyObject_RichCompareBool(field, PyTuple_GetItem(column, 2), Py_LE) > 0);
-    return valid ? Py_NewRef(field) : NULL;
+    return valid ? Py_NewRef(field) : nullptr;
 }
 
 static PyObject *convert_rows(PyObject *Py_UNUSED(module), PyObject *arguments) {
     PyObject *rows, *columns, *new_row;
-    if (!PyArg_ParseTuple(arguments, "O!O!O", &PyList_Type, &rows, &PyTuple_Type, &columns, &new_row)) return NULL;
+    if (!PyArg_ParseTuple(arguments, "O!O!O", &PyList_Type, &rows, &PyTuple_Type, &columns, &new_row)) return nullptr;
     PyObject *result = PyList_New(0);
     for (Py_ssize_t index = 0, width = PyTuple_Size(columns); result && index < PyList_Size(rows); index++) {
         PyObject *row = PyList_GetItem(rows, index);
-        PyObject *fields = PyList_CheckExact(row) && PyList_Size(row) == width ? PyTuple_New(width) : NULL;
+        PyObject *fields = PyList_CheckExact(row) && PyList_Size(row) == width ? PyTuple_New(width) : nullptr;
         for (Py_ssize_t at = 0; fields && at < width; at++) {
             PyObject *field = convert_field(PyList_GetItem(row, at), PyTuple_GetItem(columns, at));
             if (!field || PyTuple_SetItem(fields, at, field) < 0) Py_CLEAR(fields);
         }
-        if (!fields || !append_new(result, PyObject_CallFunctionObjArgs(new_row, fields, NULL))) Py_CLEAR(result);
+        if (!fields || !append_new(result, PyObject_CallFunctionObjArgs(new_row, fields, nullptr))) Py_CLEAR(result);
         Py_XDECREF(fields);
     }
-    return result || PyErr_Occurred() ? result : Py_BuildValue("");
+    return result || PyErr_Occurred() ? result : Py_NewRef(Py_None);
 }
 
 /* --- split_fetch: see _fetch.py --- */
@@ -568,7 +556,7 @@ static PyObject *split_fetch(PyObject *Py_UNUSED(module), PyObject *arguments) {
     Py_ssize_t end, at, left;
     int version, row_bytes;
     int64_t topic_count = 0, size = 16, count;
-    if (!PyArg_ParseTuple(arguments, "y#niin", &data, &end, &at, &version, &row_bytes, &left)) return NULL;
+    if (!PyArg_ParseTuple(arguments, "y#niin", &data, &end, &at, &version, &row_bytes, &left)) return nullptr;
     Reader reader = {data, data + end};
     PyObject *topics = PyList_New(0);
     bool valid = topics && skip(&reader, at) && read_count(&reader, version, 4, &topic_count);
@@ -581,7 +569,7 @@ static PyObject *split_fetch(PyObject *Py_UNUSED(module), PyObject *arguments) {
                 && (version < 12 || skip_empty_tags(&reader));
     if (valid) return Py_BuildValue("Ny#", topics, reader.at, reader.end - reader.at);
     Py_XDECREF(topics);
-    return PyErr_Occurred() ? NULL : Py_NewRef(Py_None);
+    return PyErr_Occurred() ? nullptr : Py_NewRef(Py_None);
 }
 
 /* --- split_frames: see _frames.py --- */
@@ -589,7 +577,7 @@ static PyObject *split_fetch(PyObject *Py_UNUSED(module), PyObject *arguments) {
 static PyObject *split_frames(PyObject *Py_UNUSED(module), PyObject *arguments) {
     Py_buffer data;
     double bytes_max; /* any number */
-    if (!PyArg_ParseTuple(arguments, "y*d", &data, &bytes_max)) return NULL;
+    if (!PyArg_ParseTuple(arguments, "y*d", &data, &bytes_max)) return nullptr;
     PyObject *frames = PyList_New(0);
     const uint8_t *at = data.buf;
     Py_ssize_t left = data.len, size;
@@ -616,7 +604,7 @@ static PyMethodDef methods[] = {
     {"join_produced", join_produced, METH_VARARGS, "A response from its template and results."},
     {"check_records", check_records, METH_VARARGS,
      "check_records(data, count, start): the largest timestamp delta of valid records, or None."},
-    {NULL, NULL, 0, NULL},
+    {nullptr, nullptr, 0, nullptr},
 };
 
 static PyModuleDef module = {PyModuleDef_HEAD_INIT, .m_name = "_speedups", .m_methods = methods};

@@ -55,7 +55,7 @@ class ManifestEntry(NamedTuple):
 
 async def read_manifests(
     repository: Repository, volumes_max: int = 0
-) -> AsyncGenerator[ManifestEntry, None]:
+) -> AsyncGenerator[ManifestEntry]:
     """Read all manifests in order, with read-ahead: first volumes, then single manifests.
 
     ``volumes_max`` limits the history to that many of the newest volumes.

@@ -294,7 +294,7 @@ async def _for_each(
 
 def _read_objects(
     repository: Repository, objects: Iterable[SavedObject]
-) -> AsyncGenerator[tuple[SavedObject, bytes | memoryview], None]:
+) -> AsyncGenerator[tuple[SavedObject, bytes | memoryview]]:
     """Read objects in order, with read-ahead."""
 
     async def read(saved: SavedObject) -> tuple[SavedObject, bytes | memoryview]:

@@ -82,7 +82,7 @@ class _Server(uvicorn.Server):
         return protocol
 
     @contextlib.contextmanager
-    def capture_signals(self) -> Generator[None, None, None]:
+    def capture_signals(self) -> Generator[None]:
         """Install no signal handlers."""
         yield
 

@@ -40,7 +40,7 @@ class Recovery:
         self._restart = restart
         self._on_loop_end = on_loop_end
         self._timer: asyncio.TimerHandle | None = None
-        self._watch: AsyncGenerator[None, None] | None = None
+        self._watch: AsyncGenerator[None] | None = None
         self._pid = 0
 
     def on_cancelled(self) -> None:
@@ -68,7 +68,7 @@ class Recovery:
         if watch is not None:
             await watch.aclose()
 
-    async def _until_loop_ends(self) -> AsyncGenerator[None, None]:
+    async def _until_loop_ends(self) -> AsyncGenerator[None]:
         try:
             yield
         finally:

@@ -164,7 +164,7 @@ class Scan:
             return False
         return all(earliest[where] <= self._starts[where] for where in self._ends)
 
-    def _convert(self, converter: Converter) -> Generator[tuple[Chunk, Any], None, None]:
+    def _convert(self, converter: Converter) -> Generator[tuple[Chunk, Any]]:
         """Fetch and convert the records that are not cached. Threads parse JSON meanwhile."""
         ends = {where: end for where, end in self._ends.items() if self._starts[where] < end}
         if not ends:

@@ -71,7 +71,7 @@ def check_readable(path: AnyPath) -> None:
         open(name, "rb").close()
 
 
-def read_chunks(path: AnyPath) -> Generator[bytes, None, None]:
+def read_chunks(path: AnyPath) -> Generator[bytes]:
     """Yield the bytes of a file, a pipe or standard input (``-``) as they arrive.
 
     Raises:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import errno
 import os
-import sys
 import zipfile
 from importlib import import_module
 from typing import TYPE_CHECKING
@@ -22,9 +21,7 @@ _MODULES = {
     (b"BZh",): "bz2",
     (b"\xfd7zXZ",): "lzma",
     # pzstd begins with a skippable frame.
-    (b"\x28\xb5\x2f\xfd", b"\x50\x2a\x4d\x18"): (
-        "compression.zstd" if sys.version_info >= (3, 14) else "backports.zstd"
-    ),
+    (b"\x28\xb5\x2f\xfd", b"\x50\x2a\x4d\x18"): "compression.zstd",
 }
 """By signature. They are imported on demand, because Python can be built without them."""
 COMPRESSED = (".gz", ".bz2", ".xz", ".zst", ".zstd", ".lz4", ".zip", ".Z")

@@ -489,7 +489,7 @@ class RaftServer:
         """The newest configuration in this node's log; empty before the server has started."""
         return self._engine.driver.core.membership() if self._has_engine else Membership()
 
-    async def watch_leadership(self) -> AsyncGenerator[Leadership, None]:
+    async def watch_leadership(self) -> AsyncGenerator[Leadership]:
         """Yield the current leadership and each change; a slow reader skips to the latest.
 
         If you leave the loop early, close the generator (``contextlib.aclosing``).

@@ -62,7 +62,7 @@ class OrderedLock:
 
     def locked(self) -> bool:
         """Whether any thread holds the lock."""
-        return repr(self.mutex).startswith("<locked")  # `RLock.locked` needs Python 3.14
+        return self.mutex.locked()
 
     @property
     def __enter__(self) -> Callable[[], bool]:

@@ -1,8 +1,12 @@
 """Builds metric families, whose names get the prefix ``streambus_``."""
 
-from collections.abc import Mapping
+
+from typing import TYPE_CHECKING
 
 from prometheus_client.metrics_core import CounterMetricFamily, GaugeMetricFamily, Metric
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
 
 
 def counter(name: str, text: str, value: float) -> Metric:
