@@ -24,7 +24,7 @@ def _git(root: Path, *arguments: str) -> str:
     command = ["git", *arguments, "--", *_MEASURED]
     try:
         return subprocess.check_output(command, cwd=root, text=True, stderr=subprocess.DEVNULL)
-    except (OSError, subprocess.CalledProcessError):
+    except OSError, subprocess.CalledProcessError:
         return ""
 
 

@@ -98,7 +98,7 @@ def _create_bucket(port, process):
             if not client.list_buckets()["Buckets"]:
                 client.create_bucket(Bucket="bucket")
             return client.put_object(Bucket="bucket", Key="ready", Body=b"ready")
-        except (BotoCoreError, ClientError):
+        except BotoCoreError, ClientError:
             return False
 
     with closing(client):

@@ -266,7 +266,7 @@ class Run:
                 try:
                     with urllib.request.urlopen(url, timeout=1, context=tls) as page:
                         text = page.read().decode()
-                except (OSError, HTTPException):  # a broker may die in the middle of the page
+                except OSError, HTTPException:  # a broker may die in the middle of the page
                     continue
                 line = next(each for each in text.splitlines() if each.startswith(_METRIC))
                 now = int(float(line.removeprefix(_METRIC)))

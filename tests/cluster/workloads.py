@@ -35,7 +35,7 @@ class Transactions:
                     raise AbortError
         except TransactionUncertainError:
             pass
-        except (AbortError, ClientError):
+        except AbortError, ClientError:
             self.outcomes[value] = "aborted"
         else:
             self.outcomes[value] = "committed"

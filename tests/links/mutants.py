@@ -77,7 +77,7 @@ def is_caught(mutant: Mutant) -> bool:
     with injected(mutant):
         try:
             story()
-        except (AssertionError, ClientError, pytest.fail.Exception):
+        except AssertionError, ClientError, pytest.fail.Exception:
             return True
     return False
 

@@ -52,7 +52,7 @@ class Writer:
             broker = self._brokers[number % len(self._brokers)]
             try:
                 told = broker.register(field, record(field))
-            except (HTTPException, OSError, urllib.error.URLError):
+            except HTTPException, OSError, urllib.error.URLError:
                 continue
             if told.status == 200:
                 return int(told.body["id"])

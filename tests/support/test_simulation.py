@@ -119,7 +119,7 @@ def test_peer_of_killed_process_sees_reset_or_silence(power_loss: bool) -> None:
             with anyio.move_on_after(5):
                 try:
                     await stream.receive()
-                except (anyio.EndOfStream, anyio.BrokenResourceError):
+                except anyio.EndOfStream, anyio.BrokenResourceError:
                     return "reset"
             return "silence"
 

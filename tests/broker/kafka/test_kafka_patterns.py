@@ -87,7 +87,7 @@ def test_patterns_agree_with_re2():
         for matcher in (lambda t: re2.compile(t, options).fullmatch, lambda t: Pattern(t).matches):
             try:
                 results.append(list(filter(matcher(text), NAMES)))
-            except (re2.error, PatternError):
+            except re2.error, PatternError:
                 results.append(None)
         if results[0] != results[1]:
             differences.append((text, *results))

@@ -153,7 +153,7 @@ class Traffic:
                 try:
                     self.request(apps, random)
                     count += 1
-                except (IntegrityError, ProgrammingError):  # the models lag behind a migration
+                except IntegrityError, ProgrammingError:  # the models lag behind a migration
                     while apps is self.apps:
                         if self.stopping.wait(0.1):
                             raise

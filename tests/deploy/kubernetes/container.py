@@ -115,7 +115,7 @@ class Container:
             with closing(web):
                 web.request("GET", asked["path"])
                 return web.getresponse().status == 200
-        except (OSError, http.client.HTTPException):
+        except OSError, http.client.HTTPException:
             return False
 
     def execute(self, command: list[str]) -> subprocess.Popen[bytes]:

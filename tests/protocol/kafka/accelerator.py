@@ -44,7 +44,7 @@ def reference(section, count):
     """The largest timestamp delta, or None if the records are invalid."""
     try:
         columns = decode_records_slow(section, count)
-    except (IndexError, CorruptBatchError):
+    except IndexError, CorruptBatchError:
         return None
     return None if columns.offset_deltas else max(columns.timestamp_deltas or (0,))
 

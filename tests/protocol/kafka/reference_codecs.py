@@ -88,7 +88,7 @@ def run_kio(samples: Iterable[Sample]) -> Iterator[CodecResult]:
         load = index.load_request_schema if sample.is_request else index.load_response_schema
         try:
             schema = load(sample.api.key, sample.version)
-        except (index.UnknownEntity, index.UnknownAPIKey):
+        except index.UnknownEntity, index.UnknownAPIKey:
             continue
         value, _ = serial.entity_reader(schema)(sample.body, 0)
         out = BytesIO()

@@ -90,7 +90,7 @@ def test_offsets_wrapping_at_varint_boundary_are_rejected() -> None:
 def _is_good(section: bytes, count: int) -> bool:
     try:
         return decode_records_slow(section, count).offset_deltas is None
-    except (IndexError, CorruptBatchError):
+    except IndexError, CorruptBatchError:
         return False
 
 

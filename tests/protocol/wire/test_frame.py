@@ -119,5 +119,5 @@ def test_garbage_never_holds_more_than_the_limit(pieces: list[bytes]) -> None:
         for piece in pieces:
             decoder.receive(piece)
             assert decoder.pending_bytes <= 104
-    except (FrameTooLargeError, MalformedFrameError):
+    except FrameTooLargeError, MalformedFrameError:
         assert decoder.pending_bytes == 0

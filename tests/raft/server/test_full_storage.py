@@ -129,7 +129,7 @@ def test_nothing_is_lost_if_all_disks_are_full() -> None:
                     try:
                         await (await cluster.leader()).propose(put("b", 1))
                         break
-                    except (NotLeaderError, StorageFullError, ProposalUnknownError):
+                    except NotLeaderError, StorageFullError, ProposalUnknownError:
                         await anyio.sleep(0.01)
             values = [machine.values for machine in cluster.machines.values()]
             await until(lambda: all(each.get("b") == 1 for each in values))

@@ -91,7 +91,7 @@ async def is_closed(stream: SocketStream) -> bool:
     """Whether the other side closes without another word."""
     try:
         return not await stream.receive()
-    except (anyio.EndOfStream, anyio.BrokenResourceError):
+    except anyio.EndOfStream, anyio.BrokenResourceError:
         return True
 
 

@@ -81,7 +81,7 @@ class AuditReader:
             number = int(entry["number"])
             if not hash_field.startswith(_HASH_PREFIX):
                 raise ValueError("the line does not end with a hash")
-        except (ValueError, KeyError, TypeError, OverflowError, RecursionError):
+        except ValueError, KeyError, TypeError, OverflowError, RecursionError:
             self.problems.append(f"the line after entry {self.number} is not a valid entry")
             return None
         found = hash_field[len(_HASH_PREFIX) : -2].decode("ascii", "replace")

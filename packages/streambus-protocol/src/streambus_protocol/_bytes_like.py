@@ -19,5 +19,5 @@ def as_bytes(value: object) -> bytes | None:
         with memoryview(value) as view:  # type: ignore[arg-type]  # raises for any other type
             has_pointers = "O" in "".join(view.format.split(":")[::2])  # without the field names
             return None if has_pointers else view.tobytes()
-    except (TypeError, ValueError, BufferError):
+    except TypeError, ValueError, BufferError:
         return None

@@ -23,6 +23,6 @@ def unacknowledged_bytes(connected: Any) -> int:
             size = int.from_bytes(ioctl(connected.fileno(), _SIOCOUTQ, bytes(4)), sys.byteorder)
         elif sys.platform == "darwin":
             size = connected.getsockopt(*_SO_NWRITE)
-    except (OSError, ValueError, AttributeError, ImportError):
+    except OSError, ValueError, AttributeError, ImportError:
         pass
     return size

@@ -310,7 +310,7 @@ class BackupCoordinator:
                         self.uploader.pause,
                     )
                 ).error
-            except (PeerError, TimeoutError):
+            except PeerError, TimeoutError:
                 return False
 
         return all(await asyncio.gather(*map(ask, brokers)))
@@ -339,7 +339,7 @@ class BackupCoordinator:
                 _REQUEST_TIMEOUT_S,
                 self.uploader.report_end_offsets,
             )
-        except (PeerError, TimeoutError):
+        except PeerError, TimeoutError:
             return False
         if response.error or self.ledger is not ledger:
             return False
@@ -553,7 +553,7 @@ class BackupCoordinator:
             response: BackupSaveResponse = await self._request_transfer(
                 broker_id, request, BackupSaveResponse, self.uploader.save
             )
-        except (PeerError, TimeoutError):
+        except PeerError, TimeoutError:
             return None  # no manifest will list an object that the broker has stored
         return response
 
@@ -681,7 +681,7 @@ class BackupCoordinator:
                     response = await self._request_transfer(
                         leader.broker_id, request, BackupCheckResponse, self.uploader.check
                     )
-                except (PeerError, TimeoutError):
+                except PeerError, TimeoutError:
                     return  # retry in the next round
                 if response.error:
                     failed[saved] = str(response.detail)

@@ -114,7 +114,7 @@ async def _check_merged(repository: Repository, volume: ManifestPosition, number
     digests = [digest for _, digest in await repository.read_volume(volume)]
     try:
         _, digest = await repository.read_manifest(number)
-    except (DamagedObjectError, FileNotFoundError):
+    except DamagedObjectError, FileNotFoundError:
         return  # the volume has the only usable copy
     if digest not in digests:
         raise DamagedObjectError(manifest_name(number), f"differs from {volume.name(VOLUMES)}")
@@ -210,7 +210,7 @@ async def delete_superseded(repository: Repository, now_ms: int) -> ManifestPosi
         for number, volume_versions in versions.items():
             try:
                 await _verify(repository, volume_versions[-1], volume_versions[0], horizon)
-            except (DamagedObjectError, FileNotFoundError):
+            except DamagedObjectError, FileNotFoundError:
                 # Return to the originals, which the next pass rewrites.
                 await _verify(repository, volume_versions[-2], None, horizon)
                 await repository.store.delete([volume_versions.pop().name(VOLUMES)])

@@ -99,7 +99,7 @@ async def has_tier_store(admin: AsyncAdmin) -> bool:
     """Whether the target moves old records to tiered storage now."""
     try:
         status = await admin.describe_tiering()
-    except (NotAllowedError, UnsupportedByBrokerError):  # the restore's own refusal says more
+    except NotAllowedError, UnsupportedByBrokerError:  # the restore's own refusal says more
         return False
     return bool(status.url) and not status.is_suspended
 

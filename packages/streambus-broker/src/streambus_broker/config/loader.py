@@ -181,7 +181,7 @@ def find_security(data_dir: str) -> str:
     for name in ("broker.crt", "broker.key", "ca.crt", "ca.key"):
         try:
             open(f"{folder}/{name}", "rb").close()
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             continue
         except OSError:
             return folder  # the broker then reports the read error and refuses to start

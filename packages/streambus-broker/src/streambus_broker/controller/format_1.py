@@ -58,7 +58,7 @@ def convert(state: ClusterState, data: bytes) -> bytes:
             del row[_BROKERS_FIELD[kind]]
         else:
             return data
-    except (TypeError, ValueError, IndexError, msgpack.UnpackException):
+    except TypeError, ValueError, IndexError, msgpack.UnpackException:
         return data  # the decoder reports it
     return pack_value([version, kind, *row])
 

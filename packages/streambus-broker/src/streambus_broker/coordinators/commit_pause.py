@@ -72,7 +72,7 @@ class CommitGate:
                     return False
                 for coordinator in coordinators:
                     await _wait_for_markers(coordinator)
-        except (TimeoutError, RefusedError):
+        except TimeoutError, RefusedError:
             return False
         return True
 

@@ -99,7 +99,7 @@ async def _describe_links(broker: BrokerView) -> tuple[LinkDescription, ...] | N
     try:
         async with asyncio.timeout(_REQUEST_TIMEOUT_S):
             return (await connection.request(DescribeLinksRequest(), DescribeLinksResponse)).links
-    except (TimeoutError, RefusedError):
+    except TimeoutError, RefusedError:
         return None
 
 

@@ -85,7 +85,7 @@ class SchemaRegistryMiddleware:
             return await _refuse(send, 403, detail)
         try:
             body = await memory_of(scope).read_body(BODY_BYTES_MAX)
-        except (ClientDisconnect, TimeoutError):
+        except ClientDisconnect, TimeoutError:
             return await _refuse(send, 400, "the request was interrupted")
         except RefusedError as error:
             return await _refuse(send, 429, error.detail)

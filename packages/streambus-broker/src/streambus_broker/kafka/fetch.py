@@ -163,7 +163,7 @@ class FetchTranslation(Translation):
             return reply
         try:
             end = find_divergence(self.node, log, wanted.fetch_offset, wanted.last_fetched_epoch)
-        except (RemotePendingError, RemoteReadError):
+        except RemotePendingError, RemoteReadError:
             return reply._replace(error_code=KafkaErrorCode.KAFKA_STORAGE_ERROR, records=b"")
         if end is None:
             return reply

@@ -175,7 +175,7 @@ class OffsetForLeaderEpochTranslation(SlicedTranslation):
                     try:
                         end_offset = self._first_epoch_start(topic.topic, one.partition)
                         epoch = one.leader_epoch
-                    except (RemotePendingError, RemoteReadError):
+                    except RemotePendingError, RemoteReadError:
                         error = ErrorCode.STORAGE_FAILED
                 responses.append(
                     offset_for_leader_epoch.EpochEndOffset(

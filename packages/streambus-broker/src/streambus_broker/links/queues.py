@@ -100,7 +100,7 @@ def _may_store_results(state: ClusterState, values: Mapping[str, int | bool | st
     """Whether the controller would accept the setting ``results`` among a queue's values."""
     try:
         check_values(GROUP, {key: each for key, each in values.items() if each is not None})
-    except (SettingError, ConfigError):
+    except SettingError, ConfigError:
         return False
     return state.cluster.level >= level_of_scoped_key("results")
 

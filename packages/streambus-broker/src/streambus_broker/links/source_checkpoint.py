@@ -115,7 +115,7 @@ class SourceCheckpoints:
         try:
             await await_all(send(each, "pause") for each in brokers)
             await await_all(send(each, "read") for each in brokers)
-        except (PeerError, RefusedError):
+        except PeerError, RefusedError:
             await asyncio.gather(*(send(one, "resume") for one in brokers), return_exceptions=True)
             raise
         offsets = tuple(each for response in latest.values() for each in response.offsets)

@@ -103,7 +103,7 @@ class ControllerService:
         try:
             term = quorum.term
             confirmed_s = await self._leadership_confirmed_s(term)
-        except (TimeoutError, RaftError):
+        except TimeoutError, RaftError:
             return None
         if not quorum.is_controller or quorum.term != term:
             return None
@@ -357,5 +357,5 @@ class ControllerService:
         if due:
             try:
                 self.elections += await self._quorum.propose(c.ElectLeaders(due, unclean=False))
-            except (RefusedError, UncertainError):
+            except RefusedError, UncertainError:
                 return  # retried in the next round

@@ -460,7 +460,7 @@ class Registration:
     async def _reregister(self) -> None:
         try:
             await self._register()
-        except (RefusedError, UncertainError):
+        except RefusedError, UncertainError:
             return  # the next round tries again
 
     async def leave(self) -> None:

@@ -51,7 +51,7 @@ def _malloc_trim() -> Callable[[int], object]:
         import ctypes
 
         return ctypes.CDLL(None).malloc_trim
-    except (ImportError, AttributeError, OSError, TypeError):
+    except ImportError, AttributeError, OSError, TypeError:
         return int
 
 

@@ -130,7 +130,7 @@ def _files_below(folder: str, prefix: str, after: str, transfer: Transfer) -> It
     """
     try:
         entries = os.scandir(os.path.join(folder, prefix))
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return
     names, head = [], posixpath.join(prefix, "")
     with entries:

@@ -165,7 +165,7 @@ class Child:
         self.silent_since_s = self.silent_since_s or asyncio.get_running_loop().time()
         try:
             result = await asyncio.wait_for(self._channel.call(name, *arguments), timeout_s)
-        except (TimeoutError, ConnectionError):
+        except TimeoutError, ConnectionError:
             return None
         except ProcessError as error:
             self._logger.error("supervise", str(error), category="internal", process=self.index)
@@ -203,7 +203,7 @@ class Child:
     def _log(self, line: str) -> None:
         try:
             entry = json.loads(line) | {"process": self.index}
-        except (ValueError, TypeError):  # such as a traceback
+        except ValueError, TypeError:  # such as a traceback
             self.last_error = line
             self._logger.error("stderr", line, category="internal", process=self.index)
             return

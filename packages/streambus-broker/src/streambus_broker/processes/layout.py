@@ -92,9 +92,9 @@ class Layout:
         """
         try:
             stored = json.loads(self._file.read_bytes())
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             return Target(max(self.directories()) + 1, is_reached=False)
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             stored = None
         match stored:
             case {"version": version, "processes": int(count), "is_reached": bool(is_reached)}:
@@ -138,7 +138,7 @@ def _is_empty_tree(path: Path) -> bool:
     try:
         with LSMTree.open(str(path), read_only=True) as tree:
             return tree.first() is None and not any(path.glob("*.damaged"))
-    except (StorageError, OSError):
+    except StorageError, OSError:
         return False
 
 

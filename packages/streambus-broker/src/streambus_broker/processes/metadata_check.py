@@ -74,7 +74,7 @@ def _read(path: Path) -> MetadataLog | None:
         with LSMTree.open(str(path), read_only=True) as tree:
             log = TreeLogStorage(tree, Random())  # noqa: S311 - unused in a read-only tree
             return _summarize(stored_cluster_id(tree), log)
-    except (StorageError, RaftError, OSError):
+    except StorageError, RaftError, OSError:
         return None
 
 

@@ -146,7 +146,7 @@ class DeadLetterWriter:
             offset = failure.offset
             try:
                 batch = self._reader.batch_from(offset, offset + 1)
-            except (RemotePendingError, RemoteReadError):
+            except RemotePendingError, RemoteReadError:
                 if size_bytes:  # the caches may not hold all batches at once
                     break
                 raise

@@ -432,7 +432,7 @@ class SharePartition:
             return offset < 0
         try:
             batch = self._reader.batch_from(offset, offset + 1)
-        except (RemotePendingError, RemoteReadError):
+        except RemotePendingError, RemoteReadError:
             return None
         except StorageError as error:
             self._fail(error)
@@ -629,7 +629,7 @@ class SharePartition:
             try:
                 batch = self._reader.batch_from(offset, offset + 1)
                 since_ms = -1 if batch is None else self._scanner.available_ms(batch, offset)
-            except (StorageError, RemotePendingError, RemoteReadError):  # its delivery reports it
+            except StorageError, RemotePendingError, RemoteReadError:  # its delivery reports it
                 return -1
             self._first_available = offset, since_ms
         return self._first_available[1]
@@ -638,7 +638,7 @@ class SharePartition:
         if offset < end and offset != self._oldest[0]:
             try:
                 batch = self._reader.batch_from(offset, offset + 1)
-            except (StorageError, RemotePendingError, RemoteReadError):  # its delivery reports it
+            except StorageError, RemotePendingError, RemoteReadError:  # its delivery reports it
                 return -1
             self._oldest = offset, -1 if batch is None else batch.header.max_timestamp_ms
         return self._oldest[1] if offset < end else -1

@@ -365,7 +365,7 @@ class MetadataQuorum:
         try:
             async with asyncio.timeout(within_s):
                 await self.server.read(None)
-        except (TimeoutError, RaftError):
+        except TimeoutError, RaftError:
             return False
         return True
 

@@ -34,7 +34,7 @@ async def checkpoint_audit_head(audit: AuditLog, node: Node, quorum: MetadataQuo
             await audit.check_present(*known, is_new_directory=not quorum.machine.replay_end_index)
         if audit.synced[0] and known != audit.synced:
             await quorum.propose(NoteAudit(quorum.node_id, *audit.synced))
-    except (RefusedError, UncertainError):  # no controller or no space; the next call retries
+    except RefusedError, UncertainError:  # no controller or no space; the next call retries
         return
 
 

@@ -82,7 +82,7 @@ def client_warning(authority: Authority, profile: Path) -> str:
         return ""
     try:
         anchors = x509.load_pem_x509_certificates(read_pem(profile / CERTIFICATE_FILE))
-    except (FileNotFoundError, InputError, ValueError):
+    except FileNotFoundError, InputError, ValueError:
         return ""
     copy = outdated_copy(x509.load_pem_x509_certificate(authority.trusted), anchors)
     if copy is None:
@@ -100,6 +100,6 @@ def _trusted_in(folder: Path, authority: Authority) -> bytes:
         return authority.trusted
     try:
         former = read_pem(folder / CERTIFICATE_FILE)
-    except (FileNotFoundError, InputError):
+    except FileNotFoundError, InputError:
         former = b""
     return authority.trusted_by_clients(former)

@@ -111,7 +111,7 @@ class LogSink:
         try:
             self._stream.write(json.dumps(line, default=repr) + "\n")
             self._stream.flush()
-        except (OSError, ValueError):  # the reader is gone: logging must not stop the broker
+        except OSError, ValueError:  # the reader is gone: logging must not stop the broker
             self.dropped += 1
 
     def tick(self) -> None:

@@ -375,7 +375,7 @@ class SimulatedLoop(base_events.BaseEventLoop):
                     continue
                 try:
                     handle.context.run(callback, *handle.args)
-                except (SystemExit, KeyboardInterrupt):
+                except SystemExit, KeyboardInterrupt:
                     raise
                 except BaseException as exc:  # noqa: BLE001 - reported, as asyncio's handles do
                     self.call_exception_handler(

@@ -240,7 +240,7 @@ class Ownership:
             if is_in_use and (active := self._context.active_tier):  # or `deletion` would suspend
                 await self._context.quorum.propose(ClaimTier(active.claim, (token,)))
             await _write_claim(repository, names, Claim(token.hex(), [self.location.hex()]))
-        except (OSError, BackupError):
+        except OSError, BackupError:
             if is_new and not names:
                 with contextlib.suppress(OSError):
                     await self._release(repository)

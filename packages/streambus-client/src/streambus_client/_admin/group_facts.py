@@ -131,7 +131,7 @@ def _fetch_backlog(
                         if record_offset >= offset:
                             return Backlog(first_offset=record_offset, first_ms=time_ms)
                 offset = header.next_offset
-    except (ClientError, BatchError):  # for example, the topic was deleted
+    except ClientError, BatchError:  # for example, the topic was deleted
         pass
     return Backlog()
 

@@ -135,7 +135,7 @@ def copy_progress(
             response = yield from request_one(
                 session, address, DescribeReplicasRequest(selected), left_s
             )
-        except (BrokerUnreachableError, ConnectionLostError):
+        except BrokerUnreachableError, ConnectionLostError:
             continue  # the broker is stopping or down, and will lose its leaderships
         if response.error:
             raise error_for(response.error, f"broker {broker.node_id}", response.detail or "")

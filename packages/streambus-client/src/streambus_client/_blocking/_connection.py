@@ -300,7 +300,7 @@ class BlockingConnection:
         self._starts_by = 0.0
         try:
             return self._wait_for_response(correlation_id, wait, gives_up)
-        except (ConnectionLostError, RequestTimedOutError):
+        except ConnectionLostError, RequestTimedOutError:
             self.close()
             if (left_s := min(self._starts_by, wait.deadline) - monotonic()) > 0:
                 time.sleep(left_s)

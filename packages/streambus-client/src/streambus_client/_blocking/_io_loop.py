@@ -66,7 +66,7 @@ class Task:
         if self._loop is None:
             try:
                 self._loop = _shared.acquire()
-            except (OSError, RuntimeError):  # out of descriptors or threads, or Python is exiting
+            except OSError, RuntimeError:  # out of descriptors or threads, or Python is exiting
                 return None
         next(steps)
         self.steps = steps

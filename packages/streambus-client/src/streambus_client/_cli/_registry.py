@@ -148,7 +148,7 @@ def _read_commands(path: str) -> dict[str, str]:
     try:
         with open(path, encoding="utf-8") as file:
             text = file.read()
-    except (OSError, UnicodeError):
+    except OSError, UnicodeError:
         return {}
     found: dict[str, str] = {}
     section = ""

@@ -88,7 +88,7 @@ class AvroType:
         convert = LOGICAL_READERS.get(self.logical)
         try:
             return convert(value, self.spec, None) if convert else value
-        except (ValueError, OverflowError):  # a placeholder, such as "" for a UUID
+        except ValueError, OverflowError:  # a placeholder, such as "" for a UUID
             return value
 
 

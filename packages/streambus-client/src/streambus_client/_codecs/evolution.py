@@ -86,7 +86,7 @@ def stored_outline(schema: Schema) -> Outline | None:
             path: [{"type": e} if isinstance(e, str) else e | {"type": e["type"]} for e in found]
             for path, found in brief.items()
         }
-    except (ValueError, LookupError, TypeError, AttributeError):
+    except ValueError, LookupError, TypeError, AttributeError:
         return None
 
 

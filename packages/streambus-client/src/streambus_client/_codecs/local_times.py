@@ -26,7 +26,7 @@ def without_zones(data: bytes, annotation: Any) -> bytes | None:
         value = _parse(data.decode())
         plain = local_values(value, annotation)
         return None if plain == value else dump_json(plain).encode()
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
 
 

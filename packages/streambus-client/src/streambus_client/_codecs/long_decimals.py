@@ -117,7 +117,7 @@ def _with_quotes(data: bytes, annotation: Any, spell: Callable[[str], str] = str
         value = _parse(data.decode())
         quoted = _quoted(value, [annotation], spell)
         return data if quoted == value else dump_json(quoted).encode()
-    except (ValueError, ArithmeticError, RecursionError):  # pydantic reports invalid input
+    except ValueError, ArithmeticError, RecursionError:  # pydantic reports invalid input
         return data
 
 

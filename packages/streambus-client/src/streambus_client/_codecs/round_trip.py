@@ -148,7 +148,7 @@ def _step_text(step: str | tuple[Any]) -> str:
 def _equal(sent: Any, read: Any) -> bool:
     try:
         return bool(sent == read)
-    except (ValueError, TypeError, ArithmeticError):  # arrays, and signalling NaN
+    except ValueError, TypeError, ArithmeticError:  # arrays, and signalling NaN
         return False
 
 

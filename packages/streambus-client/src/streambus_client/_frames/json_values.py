@@ -89,7 +89,7 @@ def parse_many(values: Sequence[bytes | None], shape: Shape, *, exact: bool = Fa
             ),
         )
         table.validate(full=True)  # checks UTF-8
-    except (pa.ArrowInvalid, pa.ArrowNotImplementedError):
+    except pa.ArrowInvalid, pa.ArrowNotImplementedError:
         return None
     if table.num_rows != len(values):
         return None

@@ -224,7 +224,7 @@ def _json_value(fields: dict[str, Any]) -> bytes:
                 json.loads(text, parse_float=parse_number, parse_constant=lambda _: None)
             )
         return text.encode()
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         for name, each in fields.items():  # find the field at fault
             with in_field(name):
                 to_json(each).encode()

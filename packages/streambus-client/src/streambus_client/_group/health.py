@@ -47,7 +47,7 @@ def describe_error(error: BaseException) -> str:
     """An exception's type and message, even if its ``__str__`` raises."""
     try:
         lines = traceback.format_exception_only(error)
-    except (ImportError, OSError):  # Python 3.15 imports a module here, which needs a descriptor
+    except ImportError, OSError:  # Python 3.15 imports a module here, which needs a descriptor
         lines = [repr(error)]
     return "".join(lines).strip()[:1000]
 

@@ -142,7 +142,7 @@ def parse_letter(record: Record) -> DeadLetter | None:
             digest=details.get(_POINTER),
             error=details.get(_ERROR, b"").decode(errors="replace"),
         )
-    except (KeyError, ValueError):
+    except KeyError, ValueError:
         return None
     return letter if 0 <= letter.offset < 2**63 else None
 

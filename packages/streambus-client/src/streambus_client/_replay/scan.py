@@ -173,7 +173,7 @@ class Replay:
                     yield from self._scan(where, end)
                 else:
                     yield from self._replay_one(where, self._letter[1])
-            except (PartitionLostError, TransactionAbortedError):
+            except PartitionLostError, TransactionAbortedError:
                 if not restarts_left or self._claim is None:
                     raise
                 yield from self._writer.abort()

@@ -130,7 +130,7 @@ class ReplayWriter:
             response = yield from request_coordinator(
                 self._session, self._group, request, self.deadline()
             )
-        except (PartitionLostError, MemberExistsError):
+        except PartitionLostError, MemberExistsError:
             self._membership.on_evicted(request, self._session.clock())
             raise
         self._membership.on_response(request, response, self._heartbeat_s)

@@ -120,7 +120,7 @@ def _is_incompatible(
     try:
         value, written, wanted = map(json.loads, (payload.decode(), writer.text, reader.text))
         return _fits(value, written, written) and not _fits(value, wanted, wanted)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return False
 
 

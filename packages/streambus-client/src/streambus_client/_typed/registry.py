@@ -166,7 +166,7 @@ def _retry_while_changing(
     while True:
         try:
             return (yield from attempt(versions))
-        except (IncompatibleSchemaError, SchemaNotFoundError):
+        except IncompatibleSchemaError, SchemaNotFoundError:
             before, versions = versions, (yield from _list_versions(session, subject, deadline))
             if versions == before:
                 raise

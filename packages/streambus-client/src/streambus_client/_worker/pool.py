@@ -189,7 +189,7 @@ class Pool:
                 child, response = await self._send(report, is_retry=True)
             else:
                 response = await self._call(child, report)
-        except (StartError, Postpone):
+        except StartError, Postpone:
             _log.error("no process is left to tell the application of a failed job")
             return
         if response is not None:

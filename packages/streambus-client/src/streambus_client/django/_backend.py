@@ -108,7 +108,7 @@ class TaskBackend(BaseTaskBackend):  # type: ignore[misc]  # Django has no annot
         else:
             try:
                 self._send(message)
-            except (errors.TopicNotFoundError, errors.InvalidDelayError):
+            except errors.TopicNotFoundError, errors.InvalidDelayError:
                 with suppress(errors.NotAllowedError):  # the second send raises its own error
                     self._create_queue(message.queue_name)
                 self._send(message)
@@ -204,7 +204,7 @@ class TaskBackend(BaseTaskBackend):  # type: ignore[misc]  # Django has no annot
             raise InvalidTask(f"{topic!r} is no valid topic name; use only a-z A-Z 0-9 . _ -")
         try:
             model = apps.get_model(self._outbox)
-        except (LookupError, ValueError):
+        except LookupError, ValueError:
             raise self._invalid("OUTBOX", "must name an installed model, as APP.MODEL") from None
         if model._meta.get_field("payload").get_internal_type() != "TextField":
             raise self._invalid("OUTBOX", "must name a model whose payload is a TextField")

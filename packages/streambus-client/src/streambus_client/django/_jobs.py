@@ -77,7 +77,7 @@ def report_failure(record: Record, error: BaseException) -> None:
     """Send ``task_finished`` for a task that has no further attempt."""
     try:
         result = Message.decode(record.value).to_result()
-    except (GiveUp, ImportError):
+    except GiveUp, ImportError:
         return  # the signal needs a task
     if _latest is not None and (_latest.id, _latest.attempts) == (result.id, current_attempt()):
         result = _latest

@@ -168,7 +168,7 @@ def _zone(text: str, name: str) -> dt.tzinfo:
 
         try:
             return ZoneInfo(name)
-        except (LookupError, ValueError, OSError):
+        except LookupError, ValueError, OSError:
             pass
     problem = f"has an unknown or ambiguous zone {name!r}; use UTC, +01:00 or Europe/Berlin"
     raise invalid(text, problem)

@@ -114,7 +114,7 @@ def _google_provider(path: str) -> Provider | None:
             account = json.load(file)
         if account["type"] not in _GOOGLE_FEDERATED_TYPES:
             return None
-    except (OSError, ValueError, KeyError, TypeError):
+    except OSError, ValueError, KeyError, TypeError:
         return None  # there is no file, or obstore reports its defect
     transport = _import("google.auth.transport.requests", "google-auth[requests]", path)
 

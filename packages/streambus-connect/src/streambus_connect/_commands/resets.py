@@ -84,7 +84,7 @@ class ResetCommand:
                         accepts = self.gap and isinstance(plugin, Sink)
                         offsets, scope = self._offsets(task, "latest" if accepts else self.to)
                         rows = self._sink(session, task, plugin, offsets)
-            except (ConnectError, ClientError, typer.BadParameter, typer.Exit):
+            except ConnectError, ClientError, typer.BadParameter, typer.Exit:
                 raise
             except Exception as error:  # noqa: BLE001 - a plugin can raise anything
                 raise OutageError(task.describe(error)) from None

@@ -110,7 +110,7 @@ def envelope_stamps(batch: RecordColumns, texts: Sequence[bytes | str | None]) -
             if not sequence.startswith(prefix):  # which a transaction's changes share
                 previous = (_decode_sequence(sequence)[0] or 0) << 64
                 prefix = sequence[: sequence.index(",") + 1]
-        except (msgspec.DecodeError, UnicodeError, RecursionError):
+        except msgspec.DecodeError, UnicodeError, RecursionError:
             stamps.append(Stamp(partition, time_ms, False))  # the sink decides whether it is valid
             continue
         if previous and envelope.op == "r":  # the next transaction may have begun before it

@@ -70,7 +70,7 @@ class Writer:
             query = f"SELECT array[{', '.join(tests.values())}] FROM {texts}"
             try:
                 results = self._database.value(query, data) if tests else ()
-            except (psycopg.OperationalError, InsufficientPrivilege):
+            except psycopg.OperationalError, InsufficientPrivilege:
                 raise
             except psycopg.DatabaseError as error:
                 if self._database.closed:

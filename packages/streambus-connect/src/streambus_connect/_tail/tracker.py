@@ -332,7 +332,7 @@ class Tracker:
                     path, status, is_whole=False
                 ):
                     return path, status
-            except (UnsupportedFileError, PermissionError):
+            except UnsupportedFileError, PermissionError:
                 if file.descriptor >= 0:  # it needs no copy, and this one is the likeliest
                     return path, status
         is_comparable = cursor.offset or (file.descriptor >= 0 and cursor.unread_bytes)

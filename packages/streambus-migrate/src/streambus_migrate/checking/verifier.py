@@ -392,7 +392,7 @@ async def _compare(
     while True:
         try:
             return await _compare_once(clusters, result, channel, head, compacts=compacts)
-        except (SourceRefusalError, OffsetOutOfRangeError):
+        except SourceRefusalError, OffsetOutOfRangeError:
             ours = (await clusters.importer.position(where)).log_start_offset
             theirs = (await list_offsets(clusters.source, [where], EARLIEST))[where]
             start = min(max(ours, theirs), result.stop)

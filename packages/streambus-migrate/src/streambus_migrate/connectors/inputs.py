@@ -93,7 +93,7 @@ def read_worker(url: str, names: Sequence[str], *, positions: bool) -> list[Conn
     except RegistryError as error:
         problem = error.problem.replace("schema registry", "worker")
         raise WorkerError(error.name, problem, error.exit_code) from None
-    except (LookupError, TypeError, AttributeError, ValueError):
+    except LookupError, TypeError, AttributeError, ValueError:
         raise WorkerError(api.name, "does not respond as a worker", 1) from None
 
 

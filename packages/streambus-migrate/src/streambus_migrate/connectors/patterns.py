@@ -16,7 +16,7 @@ def regex(java: str) -> str:
     try:
         if not re.search(r"\[[^\]]*(\[|&&|--|\|\||~~)", pattern):
             return re.compile(pattern).pattern
-    except (re.error, OverflowError, RecursionError):
+    except re.error, OverflowError, RecursionError:
         pass
     raise NoCounterpartError("the regular expression is invalid, or has syntax that only Java has")
 

@@ -110,7 +110,7 @@ def rename(
         if re.fullmatch(r"([\w.-]|\\g<\w+>)+", replacement, re.ASCII):
             re.sub(pattern, replacement, "")
             return [[pattern, replacement]]
-    except (re.error, IndexError):
+    except re.error, IndexError:
         pass
     draft.refuse(replacement_key, "it must be a topic name, with groups of the regular expression")
     return []

@@ -128,7 +128,7 @@ class Claims:
                     await self._poll()
                 except NotAllowedError:
                     return
-                except (SourceError, ClientError):  # no process can copy during an outage
+                except SourceError, ClientError:  # no process can copy during an outage
                     continue
         finally:
             self._copier.standby = set()  # nothing would end a standby any more

@@ -146,7 +146,7 @@ class Gateway:
         except (KafkaProtocolError, _UnsupportedApiError) as error:
             peer = writer.get_extra_info("peername")
             self._notify(f"a client at {peer[0] if peer else '?'} was rejected: {error}")
-        except (ConnectionError, asyncio.CancelledError):
+        except ConnectionError, asyncio.CancelledError:
             pass  # requests already received are still forwarded and get responses
         try:
             async with asyncio.timeout(_CLOSE_TIMEOUT_S):

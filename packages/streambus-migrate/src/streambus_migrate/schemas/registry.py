@@ -52,7 +52,7 @@ class Registry:
             host, port = parts.hostname.encode("idna").decode(), parts.port or kind.default_port
             self._connection = kind(host, port, timeout=_RESPONSE_TIMEOUT_S)
             self._base = quote(parts.path.rstrip("/"), safe="/%:,;=+")
-        except (ValueError, http.client.InvalidURL):
+        except ValueError, http.client.InvalidURL:
             problem = (
                 "is not a valid URL: use http://[USER:PASSWORD@]HOST:PORT[/PATH], and write / ? #"
                 " in a password as %2F %3F %23"
@@ -215,5 +215,5 @@ def _retry_after_s(header: str) -> float:
         return float(header)
     try:
         return parsedate_to_datetime(header).timestamp() - time.time()
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return 0.0

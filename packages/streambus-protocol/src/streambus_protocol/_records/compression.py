@@ -41,7 +41,7 @@ class Codec(IntEnum):
             return name
         try:
             return cls[name.upper()]
-        except (KeyError, AttributeError):
+        except KeyError, AttributeError:
             raise UnsupportedCodecError(name) from None
 
 

@@ -102,7 +102,7 @@ def decode_rows(
             row = topic, partition, base_offset + index, base_ms + delta, key, value, pairs
             rows.append(_new_tuple(row_type, row))
             index += 1  # noqa: SIM113 - `enumerate` costs more for a few records
-    except (BatchError, TypeError, ValueError, MemoryError, msgpack.UnpackException):
+    except BatchError, TypeError, ValueError, MemoryError, msgpack.UnpackException:
         return None
     return rows
 

@@ -166,7 +166,7 @@ def decode_response(
         at = _LENGTH.size
         if _has_tags(api, version):
             at = skip_tags(frame, at + 1, len(frame), frame[at])
-    except (struct.error, IndexError, VarintError):
+    except struct.error, IndexError, VarintError:
         problem = "the data is not the header of a response"
         raise MalformedKafkaMessageError("ResponseHeader", "", problem) from None
     body = decode_message(message, frame, version, at, entries_max=entries_max)

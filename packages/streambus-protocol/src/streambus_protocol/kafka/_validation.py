@@ -50,7 +50,7 @@ def check_records(data: bytes, count: int, start: int = 0) -> int:
         largest = (accelerated_check or _check_fast)(data, count, start)
         if largest is not None:
             return largest
-    except (IndexError, CorruptBatchError):
+    except IndexError, CorruptBatchError:
         pass  # the slow decoder below reports the exact error
     try:
         columns = decode_records_slow(data[start:], count)

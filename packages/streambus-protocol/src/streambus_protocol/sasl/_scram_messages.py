@@ -54,7 +54,7 @@ def decode_base64(text: str) -> bytes:
     """
     try:
         data = base64.b64decode(text, validate=True)
-    except (binascii.Error, ValueError):
+    except binascii.Error, ValueError:
         data = None
     if data is None or encode_base64(data) != text:
         raise SaslError("a login message has a part that is not valid base64")

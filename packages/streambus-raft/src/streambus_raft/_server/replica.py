@@ -159,7 +159,7 @@ def _call_state_machine(
     """Call the program's code, and turn its exceptions into ``StateMachineError``."""
     try:
         return call(*arguments)
-    except (StateMachineError, StorageError):
+    except StateMachineError, StorageError:
         raise
     except Exception as exc:
         raise StateMachineError(index, operation, repr(exc)) from exc

@@ -74,7 +74,7 @@ class Snapshotter:
             self.is_busy = True
             try:
                 return await self._save()
-            except (StorageError, MembershipError, StateMachineError):
+            except StorageError, MembershipError, StateMachineError:
                 self.failed_count += 1
                 raise
             finally:

@@ -168,7 +168,7 @@ class SimulatedFileSystem:
     def _write(self, inode: _Inode, data: bytes) -> None:
         try:
             self._mutate()
-        except (PowerCut, OSError):
+        except PowerCut, OSError:
             inode.data += data[: self._random.randint(0, len(data))]  # simulate a torn write
             raise
         inode.data += data

@@ -113,7 +113,7 @@ class Expiring:
         """
         try:
             stored = self._entries.get(name)
-        except (CorruptionError, StorageIOError):
+        except CorruptionError, StorageIOError:
             return
         if stored is not None and any(deadline := stored[: _DEADLINE.size]):
             batch.delete(DEADLINES + deadline + name)

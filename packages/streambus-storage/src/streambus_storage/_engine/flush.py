@@ -132,7 +132,7 @@ class Flusher:
         if frozen:
             try:
                 self._flush(frozen[-1])
-            except (StorageError, Cancelled):
+            except StorageError, Cancelled:
                 raise
             except Exception as exc:
                 logger.exception("a flush failed and will be retried")

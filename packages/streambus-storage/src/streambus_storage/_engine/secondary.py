@@ -152,7 +152,7 @@ class Secondary:
         """Fingerprint the writer's files; return None if the manifest is unreadable."""
         try:
             segments = _segments(self._manifest.read())
-        except (CorruptionError, StorageIOError):
+        except CorruptionError, StorageIOError:
             return None
         with LogFiles(self._file_system, self._directory) as files:
             try:

@@ -31,7 +31,7 @@ def _system_call() -> Callable[[int, int, int, int], int] | None:
 
     try:
         function: Any = ctypes.CDLL(None, use_errno=True).fallocate
-    except (OSError, AttributeError):  # pragma: no cover - glibc and musl have it
+    except OSError, AttributeError:  # pragma: no cover - glibc and musl have it
         return None
     function.argtypes = [ctypes.c_int, ctypes.c_int, ctypes.c_long, ctypes.c_long]
     function.restype = ctypes.c_int

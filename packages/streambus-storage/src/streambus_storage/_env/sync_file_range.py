@@ -29,7 +29,7 @@ def _system_call() -> Callable[[int, int, int, int], int] | None:
         import ctypes
 
         function: Any = ctypes.CDLL(None).sync_file_range
-    except (ImportError, OSError, AttributeError):  # pragma: no cover - Linux has it
+    except ImportError, OSError, AttributeError:  # pragma: no cover - Linux has it
         return None
     function.argtypes = [ctypes.c_int, ctypes.c_int64, ctypes.c_int64, ctypes.c_uint]
     call: Callable[[int, int, int, int], int] = function

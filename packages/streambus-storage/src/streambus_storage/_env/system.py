@@ -133,6 +133,6 @@ def has_ended(pid: int) -> bool:
         os.kill(pid, 0)
     except ProcessLookupError:
         return True
-    except (OverflowError, PermissionError):
+    except OverflowError, PermissionError:
         return False
     return False

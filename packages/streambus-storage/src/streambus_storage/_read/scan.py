@@ -51,7 +51,7 @@ class ReleaseHandle:
         """Run the callback, unless it has already run."""
         try:
             callback = self._callback.pop()
-        except (IndexError, AttributeError):  # already run, or `__init__` was interrupted
+        except IndexError, AttributeError:  # already run, or `__init__` was interrupted
             return
         callback()
 

@@ -292,7 +292,7 @@ def _decode_columns(
     """Decode a batch and validate its structure, which a correct checksum does not guarantee."""
     try:
         columns = msgpack.unpackb(payload, use_list=True)
-    except (ValueError, msgpack.UnpackException):
+    except ValueError, msgpack.UnpackException:
         return None
     if not (isinstance(columns, list) and len(columns) == 3):
         return None

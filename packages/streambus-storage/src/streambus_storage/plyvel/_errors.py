@@ -41,7 +41,7 @@ def translate_errors(function: Callable[P, T]) -> Callable[P, T]:
     def calling(*args: P.args, **kwargs: P.kwargs) -> T:
         try:
             return function(*args, **kwargs)
-        except (TypeError, ValueError):
+        except TypeError, ValueError:
             raise
         except ClosedError as exc:
             raise RuntimeError(str(exc)) from exc

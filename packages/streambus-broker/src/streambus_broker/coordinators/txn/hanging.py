@@ -164,7 +164,7 @@ class HangingTransactions:
     async def _check(self, broker_id: int, requested: Sequence[OpenTransaction]) -> None:
         try:
             states = await self.outcomes(broker_id, requested)
-        except (RefusedError, PeerError):
+        except RefusedError, PeerError:
             return  # the next call asks again
         for each, state in zip(requested, states, strict=True):
             if state != State.OPEN:

@@ -92,7 +92,7 @@ def _with_json_value(record: Record) -> str:
     try:
         text = (record.value or b"").decode()
         check_depth(json.loads(text, parse_constant=_reject), "the value")
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return record_as_json(record)
     line = text.replace("\r", " ").replace("\n", " ")  # in JSON, both occur only as whitespace
     envelope = record_as_json(record._replace(value=None))

@@ -96,7 +96,7 @@ def _parse(value: bytes, now_ms: int) -> _Task | None:
     """A task's report; None for any other record."""
     try:
         report = json.loads(value[:_VALUE_BYTES_MAX])
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
     if not isinstance(report, dict) or not _text(report.get("name")):
         return None

@@ -77,7 +77,7 @@ def _decode_msgpack(data: bytes) -> str:
         raise FormatError("Not MessagePack (it ends too early)") from None
     except UnicodeDecodeError:
         raise FormatError("Not MessagePack (a string is not UTF-8)") from None
-    except (ValueError, msgpack.UnpackException):
+    except ValueError, msgpack.UnpackException:
         raise FormatError("Not MessagePack (malformed)") from None
 
 

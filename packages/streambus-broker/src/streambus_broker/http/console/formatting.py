@@ -57,7 +57,7 @@ def moment(at_ms: int, now_ms: int | None = None) -> str:
     """Format a time in UTC, with the date unless it is today."""
     try:
         at = dt.datetime.fromtimestamp(at_ms / 1000, dt.UTC)
-    except (ValueError, OverflowError, OSError):
+    except ValueError, OverflowError, OSError:
         return f"{at_ms} ms"
     clock = f"{at:%H:%M:%S}.{at.microsecond // 1000:03}"
     if now_ms is not None and at.date() == dt.datetime.fromtimestamp(now_ms / 1000, dt.UTC).date():

@@ -146,7 +146,7 @@ def _read_json(source: str | bytes | None) -> Any:
         if not isinstance(source, str):
             source = source.decode(json.detect_encoding(source), "surrogatepass")
         return _EXACT.decode(source)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return _NOT_JSON
 
 

@@ -183,7 +183,7 @@ def render_json(data: str | bytes) -> Markup | None:
             parse_constant=_Number,
             object_pairs_hook=keep_members,
         )
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
     if not isinstance(value, dict | list):
         return None

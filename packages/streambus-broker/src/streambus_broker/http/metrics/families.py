@@ -1,6 +1,5 @@
 """Builds metric families, whose names get the prefix ``streambus_``."""
 
-
 from typing import TYPE_CHECKING
 
 from prometheus_client.metrics_core import CounterMetricFamily, GaugeMetricFamily, Metric

@@ -183,7 +183,7 @@ def _decode_descriptor(text: str) -> FileDescriptorProto | None:
         return None
     try:
         return FileDescriptorProto.FromString(base64.b64decode(text, validate=False))
-    except (binascii.Error, DecodeError):
+    except binascii.Error, DecodeError:
         return None
 
 
