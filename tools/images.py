@@ -1,7 +1,8 @@
 """Builds the images with buildah, for a release and for the tests. Needs root.
 
-Without access to a registry, a minimal Debian with the same Python stands in for the base image.
-It holds this machine's package index and certificate authorities, so never publish such an image.
+Without access to a registry, a minimal Debian with conda-forge's build of the same Python stands in
+for the base image. It holds this machine's package index and certificate authorities, so never
+publish such an image.
 """
 
 from __future__ import annotations
@@ -19,7 +20,8 @@ from tools import ROOT
 STORE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache", "streambus-tests/images")
 """The stand-in has the real base image's name, so it stays out of buildah's own store."""
 FILES = {"streambus": "deploy/Containerfile", "operator": "deploy/operator/Containerfile"}
-_DEBIAN_OF_TAG = {"3.13-slim": "trixie"}
+_DEBIAN = "trixie"
+_PYTHON_PREFIX = "opt/python"
 _CA_BUNDLE = "etc/ssl/certs/ca-certificates.crt"
 
 
@@ -49,22 +51,28 @@ def buildah(*words: str | Path, stand_in: bool = True) -> str:
     return output("buildah", *store, "--storage-driver", driver, *words)
 
 
+def _install_python(root: Path, version: str) -> None:
+    place = "--prefix", root / _PYTHON_PREFIX, "--relocate-prefix", f"/{_PYTHON_PREFIX}"
+    wanted = "--channel", "conda-forge", f"python={version}"
+    output("micromamba", "create", "--quiet", "--yes", "--always-copy", *place, *wanted)
+
+
 def _build_stand_in(name: str) -> None:
     container = buildah("from", "scratch")
     try:
         root = Path(buildah("mount", container))
-        packages = "--include=ca-certificates,libpython3-dev,python3,python3-venv"
-        suite = _DEBIAN_OF_TAG[name.rpartition(":")[2]]
-        output("unshare", "--mount", "debootstrap", "--variant=minbase", packages, suite, root)
+        packages = "--include=ca-certificates,netbase,tzdata"
+        output("unshare", "--mount", "debootstrap", "--variant=minbase", packages, _DEBIAN, root)
         for folder in ("var/cache/apt/archives", "usr/share/doc", "usr/share/locale"):
             shutil.rmtree(root / folder)
-        (root / "usr/local/bin/python").symlink_to("/usr/bin/python3")
+        _install_python(root, name.rpartition(":")[2].removesuffix("-slim"))
         shutil.copy(ssl.get_default_verify_paths().cafile or f"/{_CA_BUNDLE}", root / _CA_BUNDLE)
         index = os.environ.get("UV_DEFAULT_INDEX")
         (root / "etc/pip.conf").write_text(
             f"[global]\ncert = /{_CA_BUNDLE}\n" + (f"index-url = {index}\n" if index else "")
         )
-        buildah("config", "--env", "PATH=/usr/local/bin:/usr/sbin:/usr/bin:/bin", container)
+        path = f"PATH=/usr/local/bin:/usr/sbin:/usr/bin:/bin:/{_PYTHON_PREFIX}/bin"
+        buildah("config", "--env", path, container)
         buildah("commit", "--format", "docker", container, name)
     finally:
         buildah("rm", container)
