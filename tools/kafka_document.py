@@ -77,10 +77,10 @@ Settings of topics, brokers and groups have
 `hatch run kafka:test` runs these programs, unchanged:
 
 - Kafka's Java client 4.4, franz-go 1.22, KafkaJS 2.2, confluent-kafka 2.16, kafka-python 3.0 and
-  aiokafka 0.14: produce, and consume in a group over transactions and compacted batches
+  aiokafka 0.15: produce, and consume in a group over transactions and compacted batches
 - kcat 1.7
 {tools}
-- MirrorMaker 2 (4.3), from and to Kafka: records, topic settings, partitions and group offsets
+- MirrorMaker 2 (4.4), from and to Kafka: records, topic settings, partitions and group offsets
 - Faust (faust-streaming 0.15 with aiokafka 0.14) and Quix Streams 3, which recover their state from
   a compacted changelog; FastStream with both of its Kafka back ends
 - VerifiableProducer, VerifiableConsumer and TransactionalMessageCopier, while brokers are killed

@@ -36,7 +36,7 @@ QUICK_STARTS = (
         "go",
         "franz-go",
         ("main.go",),
-        "go mod init quickstart\ngo get github.com/twmb/franz-go/pkg/kgo@v1.22.4",
+        "go mod init quickstart\ngo get github.com/twmb/franz-go/pkg/kgo@v1.22.6",
         f"go run . {ADDRESS}",
     ),
     QuickStart(

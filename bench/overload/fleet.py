@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
     from bench.workloads.clients import Job
 
-_LIBRARY = "github.com/twmb/franz-go/pkg/kgo@v1.22.4"
+_LIBRARY = "github.com/twmb/franz-go/pkg/kgo@v1.22.6"
 
 
 @cache

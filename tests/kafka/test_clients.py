@@ -74,7 +74,7 @@ def greeter(client: str, folder: Path) -> tuple[str, ...]:
         return (*java(), "Greeter.java")
     if client == "franz-go":
         run("go", "mod", "init", "greeter", folder=folder)
-        run("go", "get", "github.com/twmb/franz-go/pkg/kgo@v1.22.4", folder=folder)
+        run("go", "get", "github.com/twmb/franz-go/pkg/kgo@v1.22.6", folder=folder)
         return ("go", "run", "greeter.go")
     if client == "kafkajs":
         run("npm", "install", "--no-audit", "--prefix", ".", "kafkajs@2.2.4", folder=folder)
