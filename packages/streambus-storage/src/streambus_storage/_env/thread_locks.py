@@ -62,7 +62,7 @@ class OrderedLock:
 
     def locked(self) -> bool:
         """Whether any thread holds the lock."""
-        return self.mutex.locked()
+        return bool(self.mutex.locked())
 
     @property
     def __enter__(self) -> Callable[[], bool]:
