@@ -44,7 +44,7 @@ def interrupted_at(moment: int, *, deeper: bool = False) -> Iterator[list[int]]:
     def look(frame: Any, event: str, argument: object) -> None:
         if event not in ("call", "c_return"):
             return
-        if event == "c_return" and argument.__name__ == "__enter__":
+        if event == "c_return" and argument.__name__ == "__enter__" and sys.version_info >= (3, 15):
             return  # Python 3.15 reports this event, but runs no handler before the block begins
         callers = (frame, frame.f_back) if deeper else (frame,)
         if any(each and folder in each.f_code.co_filename for each in callers):

@@ -9,11 +9,11 @@ from __future__ import annotations
 import contextlib
 import math
 import struct
-import threading
 import time
 from bisect import bisect_right
 from typing import TYPE_CHECKING
 
+from streambus_storage._env.thread_locks import reentrant_lock
 from streambus_storage._keys import as_key, as_value
 from streambus_storage.errors import (
     ConflictError,
@@ -68,7 +68,7 @@ class Expiring:
         self._next_expiry_ms = (
             0.0  # nothing expires before this, in milliseconds; guarded by `_lock`
         )
-        self._lock = threading.RLock()  # a signal handler may write, too
+        self._lock = reentrant_lock()  # a signal handler may write, too
         self._pause_writes = 0  # unguarded: a race only moves a sweep
 
     def put(

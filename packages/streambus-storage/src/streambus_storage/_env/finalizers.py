@@ -20,13 +20,16 @@ import contextlib
 import gc
 import logging
 import os
-import threading
 import warnings
 import weakref
-from typing import Protocol
+from typing import TYPE_CHECKING, Protocol
 
 from streambus_storage._env.fork_flag import new_flag
 from streambus_storage._env.system import WAIT_SECONDS_MAX
+from streambus_storage._env.thread_locks import reentrant_lock
+
+if TYPE_CHECKING:
+    import threading
 
 EXIT_SECONDS_MAX = 60.0
 """How long program exit waits for a tree that another thread is closing."""
@@ -140,7 +143,7 @@ def abandon_if_forked() -> None:
     """Leave the open trees to the parent, once in each child. Other threads wait for that."""
     if owns_trees[0]:
         return
-    with _fork_locks.setdefault(os.getpid(), threading.RLock()):
+    with _fork_locks.setdefault(os.getpid(), reentrant_lock()):
         for tree in _open_trees():
             if not owns_trees[0]:  # another thread or a finalizer may have finished the work
                 tree.abandon_in_child()

@@ -8,12 +8,14 @@ from __future__ import annotations
 
 import contextlib
 import os
-import threading
 import weakref
 from collections import deque
-from typing import Any, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
 
-from streambus_storage._env.thread_locks import is_owned
+from streambus_storage._env.thread_locks import is_owned, reentrant_lock
+
+if TYPE_CHECKING:
+    import threading
 
 INDEX_CACHE_BYTES = 256 << 20
 """The default limit, which holds the indexes and filters of about 10 GB of small entries."""
@@ -58,7 +60,7 @@ class OpenFiles:
 
     def new_lock(self) -> threading.RLock:
         """Return the lock under which a table opens its file. A signal handler may enter it."""
-        lock = threading.RLock()
+        lock = reentrant_lock()
         self._table_locks.add(weakref.ref(lock, self._table_locks.discard))
         return lock
 

@@ -28,7 +28,7 @@ from collections.abc import Callable
 from typing import Protocol
 
 from streambus_storage._env.system import WAIT_SECONDS_MAX
-from streambus_storage._env.thread_locks import is_owned
+from streambus_storage._env.thread_locks import is_owned, reentrant_lock
 
 logger = logging.getLogger("streambus_storage")
 
@@ -83,8 +83,8 @@ class ThreadWorker:
     def __init__(self, name: str, step: Step) -> None:
         self._name = name
         self._step = step
-        self._lock = threading.RLock()
-        self._running = threading.RLock()  # held during a step
+        self._lock = reentrant_lock()
+        self._running = reentrant_lock()  # held during a step
         self._wakeup = threading.Lock()  # released to make the thread read the state again
         self._due: float | None = None  # monotonic time of the earliest wake asked for
         self._stopped = False

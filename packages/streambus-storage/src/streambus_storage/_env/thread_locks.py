@@ -12,6 +12,8 @@ A call that waits for background work first checks that its thread holds neither
 
 from __future__ import annotations
 
+import _thread
+import sys
 import threading
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any
@@ -22,6 +24,31 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
 
+class _GuardedLock(_thread.RLock):  # type: ignore[misc]  # final only in the stubs
+    """Python 3.14 runs signal handlers after a built-in ``__enter__``, before the block begins.
+
+    An exception there would leave the lock held. No handler runs when a Python function returns.
+    """
+
+    __slots__ = ()
+
+    def __enter__(self) -> bool:
+        depth = self._recursion_count()  # type: ignore[attr-defined]  # missing from the stubs
+        try:
+            return self.acquire()
+        except BaseException:
+            if self._recursion_count() > depth:  # type: ignore[attr-defined]
+                self.release()
+            raise
+
+
+def reentrant_lock() -> threading.RLock:
+    """Return a lock that a ``with`` statement releases even if a signal handler raises."""
+    lock = threading.RLock()
+    is_built_in = type(lock) is _thread.RLock  # gevent and eventlet have their own
+    return _GuardedLock() if is_built_in and sys.version_info < (3, 15) else lock
+
+
 def is_owned(lock: threading.RLock) -> bool:
     """Whether the calling thread holds a reentrant lock, as `threading.Condition` tests it."""
     return lock._is_owned()  # type: ignore[attr-defined,no-any-return]  # missing from the stubs
@@ -30,9 +57,9 @@ def is_owned(lock: threading.RLock) -> bool:
 class OrderedLock:
     """A lock that raises `ReentrantCallError` where waiting for it could never end.
 
-    ``__enter__`` and ``__exit__`` are properties that return the methods of a built-in lock. So no
-    Python code runs between acquiring the lock and entering the block, where an exception from a
-    signal handler would leave the lock held.
+    ``__enter__`` and ``__exit__`` are properties that return the methods of a `reentrant_lock`. So
+    no signal handler runs between acquiring the lock and entering the block, where its exception
+    would leave the lock held.
 
     Args:
         inner: The next lock in the order, which this lock's holder may wait for. A thread that
@@ -45,7 +72,7 @@ class OrderedLock:
     __slots__ = ("_ownership_tests", "mutex")
 
     def __init__(self, inner: OrderedLock | None = None) -> None:
-        mutex: Any = threading.RLock()
+        mutex: Any = reentrant_lock()
         self.mutex = mutex
         later = inner._ownership_tests if inner else ()
         self._ownership_tests: tuple[Callable[[], bool], ...] = (mutex._is_owned, *later)

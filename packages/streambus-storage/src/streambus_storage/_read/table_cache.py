@@ -10,13 +10,12 @@ Rules:
 
 from __future__ import annotations
 
-import threading
 from collections import OrderedDict
 from collections.abc import Mapping
 from typing import TYPE_CHECKING
 from weakref import WeakSet, WeakValueDictionary
 
-from streambus_storage._env.thread_locks import is_owned
+from streambus_storage._env.thread_locks import is_owned, reentrant_lock
 from streambus_storage._sstable.reader import Table
 
 if TYPE_CHECKING:
@@ -43,7 +42,7 @@ class TableCache:
         self.maps: WeakValueDictionary[int, TableMap] = WeakValueDictionary()
         self._make_table = make_table
         self._recent_max = recent_max
-        self._lock = threading.RLock()  # a signal handler may read the tree
+        self._lock = reentrant_lock()  # a signal handler may read the tree
         self._existing: WeakValueDictionary[int, Table] = WeakValueDictionary()
         self._taken: WeakSet[Table] = WeakSet()
         self._recent: OrderedDict[int, Table] = OrderedDict()  # oldest first
@@ -76,7 +75,7 @@ class TableCache:
         self, blocks: BlockCache, open_files: OpenFiles
     ) -> None:  # pragma: no cover - in a forked child: not measured
         """See `Table.reset_after_fork`."""
-        self._lock = threading.RLock()
+        self._lock = reentrant_lock()
         for table in self._existing.values():
             table.reset_after_fork(blocks, open_files)
 
