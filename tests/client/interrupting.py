@@ -147,7 +147,9 @@ def signalled(
             handler()
 
     def profile(frame: FrameType, event: str, function: Any) -> None:
-        if event == "c_return" and function.__name__ != "__enter__":  # `with` makes no check there
+        if event != "c_return":
+            return
+        if function.__name__ != "__enter__" or sys.version_info < (3, 15):  # 3.14 checks in `with`
             check(frame, "after a call")
 
     def trace(frame: FrameType, *_: Any) -> Any:

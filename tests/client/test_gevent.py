@@ -168,7 +168,7 @@ def in_threads(function, count):
 
 def check_switch(event, greenlets):  # only a lock from before the patch is of this type
     locks = producer._lock, consumer._lock, queue._lock, queue._network.lock
-    if any(type(each) is _thread.RLock and each._is_owned() for each in locks):
+    if any(isinstance(each, _thread.RLock) and each._is_owned() for each in locks):
         traceback.print_stack(greenlets[0].gr_frame)
         os._exit(1)
 

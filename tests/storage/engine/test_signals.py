@@ -13,7 +13,9 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from streambus_client import _reentrant
 from streambus_storage import LSMTree, Options, StorageIOError, TreeFailedError, WriteBatch
+from streambus_storage._env import thread_locks
 from tests.storage.scenarios.disk import after_kill, contents, new_world, open_tree
 from tests.support.seeds import chosen_seed
 from tests.support.slices import full_only
@@ -61,6 +63,23 @@ class Storm:
         self._over.set()
         self._thread.join()
         signal.signal(signal.SIGUSR1, self._before)
+
+
+@pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")
+@pytest.mark.parametrize("depth", [0, 1])
+@pytest.mark.parametrize("module", [thread_locks, _reentrant], ids=["storage", "client"])
+def test_an_interrupted_with_statement_leaves_the_lock_as_it_was(module, depth):
+    lock = module.reentrant_lock()
+    for _ in range(depth):
+        lock.acquire()
+    with Storm(chosen_seed()) as storm:
+        while storm.raised < 40:
+            with contextlib.suppress(Interrupted):
+                storm.armed = True
+                while storm.armed:
+                    with lock:
+                        pass
+            assert lock._recursion_count() == depth
 
 
 def writes(source: random.Random) -> Iterator[dict[bytes, bytes]]:

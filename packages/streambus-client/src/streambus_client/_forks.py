@@ -14,15 +14,16 @@ madvise(2)), so the test needs no system call. Elsewhere it compares the process
 from __future__ import annotations
 
 import os
-import threading
 import weakref
 from random import Random
 from typing import TYPE_CHECKING, Protocol
 
+from streambus_client._reentrant import reentrant_lock
 from streambus_client.runtime.system import page_wiped_by_fork
 
 if TYPE_CHECKING:
     import mmap
+    import threading
     from collections.abc import Callable
 
 
@@ -80,7 +81,7 @@ def reset_if_forked() -> None:
     """Reset all inherited state, once in each child. Other threads wait until that is done."""
     if owns_state[0]:
         return
-    with _locks.setdefault(os.getpid(), threading.RLock()):
+    with _locks.setdefault(os.getpid(), reentrant_lock()):
         if owns_state[0]:
             return
         for random in list(_randoms):

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import os
-import threading
 import warnings
 from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any, NoReturn, Self, TypeVar
@@ -19,6 +18,7 @@ from streambus_client._logs import ClientLog
 from streambus_client._network.discovery import discover_brokers, knows_few_brokers
 from streambus_client._network.metadata import SMALL_CLUSTER_AGE_S_MAX
 from streambus_client._network.operations import Call, LeaderCheck, Operation, Parallel, Session
+from streambus_client._reentrant import reentrant_lock
 from streambus_client._tracebacks import without_frames
 from streambus_client.errors import ClientClosedError, ClientError, OtherProcessError, unpicklable
 from streambus_client.runtime.clocks import monotonic
@@ -198,7 +198,7 @@ class AsyncClient:
 
     def _init_process_state(self) -> None:
         """Create the state that a blocking client creates again after a fork."""
-        self._lock = threading.RLock()  # for code shared with threads; never held across an await
+        self._lock = reentrant_lock()  # for code shared with threads; never held across an await
         log = self._log = ClientLog(None if self._is_producer else self._lock)
         self._session = Session(self._client_options, _time_before_first_use, log.warning, log.info)
         self._tasks = BackgroundTasks()

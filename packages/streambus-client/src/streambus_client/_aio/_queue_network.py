@@ -28,6 +28,7 @@ from streambus_client._network.operations import (
 )
 from streambus_client._queue.core import QueueCore
 from streambus_client._queue.other_queues import require_queue, warn_of_other_queues
+from streambus_client._reentrant import reentrant_lock
 from streambus_client.errors import (
     ClientError,
     ConnectionLostError,
@@ -74,7 +75,7 @@ class QueueNetwork:
     """
 
     def __init__(self, client: Session, options: QueueOptions, id_prefix: str = "") -> None:
-        self.lock = threading.RLock()
+        self.lock = reentrant_lock()
         log = ClientLog(self.lock)
         self._session = session = Session(client.options, client.clock, log.warning, log.info)
         self.core = QueueCore(session, options, id_prefix, self.wake)

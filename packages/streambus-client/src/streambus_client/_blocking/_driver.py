@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import threading
 import time
 from functools import partial
 from typing import TYPE_CHECKING, Any, NoReturn, Self, TypeVar
@@ -25,6 +24,7 @@ from streambus_client._network.operations import (
     Parallel,
     Session,
 )
+from streambus_client._reentrant import reentrant_lock
 from streambus_client._tracebacks import without_frames
 from streambus_client.errors import ClientClosedError, ClientError, unpicklable
 from streambus_client.runtime.clocks import monotonic
@@ -63,7 +63,7 @@ class Runner:
         is_producer: bool = False,
         pool_type: type[ConnectionPool] = ConnectionPool,
     ) -> None:
-        self.lock = threading.RLock()
+        self.lock = reentrant_lock()
         self.log = ClientLog(None if is_producer else self.lock)
         self.session = Session(options, monotonic, self.log.warning, self.log.info)
         self.pool = pool_type(self.session)

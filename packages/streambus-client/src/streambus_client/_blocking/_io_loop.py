@@ -28,6 +28,7 @@ from typing import Any, TypeAlias, TypeVar
 from streambus_client._blocking._signal import SharedThread, wake
 from streambus_client._forks import on_fork, reset_if_forked
 from streambus_client._network.sockets import self_closing_socket
+from streambus_client._reentrant import reentrant_lock
 from streambus_client.runtime.clocks import monotonic
 from streambus_client.runtime.system import wait_readable
 
@@ -200,7 +201,7 @@ class _SharedLoop:
     """
 
     def __init__(self) -> None:
-        self._lock = threading.RLock()
+        self._lock = reentrant_lock()
         self._running: set[_Loop] = set()
         self.loop: _Loop | None = None
 
@@ -230,7 +231,7 @@ class _SharedLoop:
     def reset_after_fork(self) -> None:  # pragma: no cover - a forked child is not measured
         for loop in self._running:
             loop.close_sockets()
-        self._lock = threading.RLock()
+        self._lock = reentrant_lock()
         self._running = set()
         self.loop = None
 

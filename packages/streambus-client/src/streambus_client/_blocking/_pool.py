@@ -18,7 +18,6 @@ from __future__ import annotations
 
 import contextlib
 import math
-import threading
 import weakref
 from collections import defaultdict
 from typing import TYPE_CHECKING, Any
@@ -33,6 +32,7 @@ from streambus_client._network.operations import (
     ConnectionsBusyError,
     WriteOutcome,
 )
+from streambus_client._reentrant import reentrant_lock
 from streambus_client._wait_queue import Ticket, WaitQueue
 from streambus_client.errors import ClientError, ConnectionLostError, RequestTimedOutError
 from streambus_client.runtime.clocks import monotonic
@@ -65,7 +65,7 @@ class ConnectionPool:
         self._session = session
         self._one_way = None if is_nested else ConnectionPool(session, is_nested=True)
         self._spare = None if is_nested else ConnectionPool(session, is_nested=True)
-        self._lock = threading.RLock()
+        self._lock = reentrant_lock()
         self.closed = False
         self._waiting: defaultdict[Address, WaitQueue] = defaultdict(WaitQueue)
         self._responded_at: dict[Address, float] = {}  # updated only while requests wait

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import _thread
 import contextlib
-import threading
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -20,6 +19,7 @@ from streambus_client._producer.core import validate_record
 from streambus_client._producer.idempotence import SEQUENCE_CODES
 from streambus_client._producer.partitioners import CustomPartitioner
 from streambus_client._producer.sends import FirstAttempt, send_result, timed_out
+from streambus_client._reentrant import reentrant_lock
 from streambus_client._tracebacks import own_copy, without_frames
 from streambus_client._tracing import frame_context
 from streambus_client.errors import ClientError
@@ -27,6 +27,7 @@ from streambus_client.runtime.clocks import monotonic
 from streambus_protocol import NO_PRODUCER
 
 if TYPE_CHECKING:
+    import threading
     from collections.abc import Callable
 
     from streambus_client._blocking._finalizers import Threads
@@ -59,7 +60,7 @@ class ProducerShell(SendingClient):
         )
         if isinstance(partitioner := self._core.partitioner, CustomPartitioner):
             timeout_s = self._options.delivery_timeout_s
-            partitioner.choose = partial(_in_turn, threading.RLock(), timeout_s, partitioner.choose)
+            partitioner.choose = partial(_in_turn, reentrant_lock(), timeout_s, partitioner.choose)
 
     def _threads(self) -> Threads:
         return self._background

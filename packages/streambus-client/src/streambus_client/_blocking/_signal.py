@@ -19,6 +19,7 @@ import threading
 import time
 from typing import TYPE_CHECKING
 
+from streambus_client._reentrant import reentrant_lock
 from streambus_client._threads import BackgroundThread
 from streambus_client.errors import ClientError
 from streambus_client.runtime.clocks import monotonic
@@ -142,7 +143,7 @@ class Latch:
 
     def __init__(self) -> None:
         self._is_set = False
-        self._signal = Signal(threading.RLock())
+        self._signal = Signal(reentrant_lock())
 
     def is_set(self) -> bool:
         """Whether `set` was called."""
