@@ -34,6 +34,7 @@ from streambus_client import (
 from streambus_client._blocking import _finalizers
 from streambus_client._sigterm import stopping_on_sigterm
 from streambus_client.errors import OtherProcessError
+from tests.repository.conftest import ROOT
 from tests.support.forks import FORKS, alone, fork_in_c, in_child
 
 WAIT_S = 40
@@ -325,6 +326,50 @@ def test_greenlets_that_survive_in_a_child_do_not_send_its_parents_records(how, 
     done = subprocess.run(command, capture_output=True, text=True, timeout=100, check=False)
     assert (done.returncode, done.stderr) == (0, "")
     assert values(address, topic) == [b"sent", b"submitted"]
+
+
+THREADS_IN_THE_CHILD = """
+import os, queue, sys, threading, time
+from tests.support.forks import fork_in_c
+
+library, place, topic = sys.argv[1:]
+if library == "client":
+    from streambus_client import Producer
+
+    inherited = Producer(place)
+    inherited.submit(topic, b"").result()
+else:
+    from streambus_storage import LSMTree
+
+    inherited = LSMTree.open(place)
+    inherited.put(b"key", b"")
+    inherited.flush()
+wakeups = queue.SimpleQueue()
+threading.Thread(target=wakeups.get, daemon=True).start()
+if not (child := fork_in_c()):
+
+    def fill_stack():
+        nested = []
+        for _ in range(500):
+            nested = [nested]
+        repr(nested)
+        time.sleep(0.5)
+
+    for _ in range(8):  # they reuse the stacks of the parent's threads
+        threading.Thread(target=fill_stack).start()
+    wakeups.put(None)
+    os._exit(0)
+print(os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]))
+inherited.close()
+"""
+
+
+@pytest.mark.parametrize("library", ["client", "storage"])
+def test_a_child_survives_waking_a_thread_of_its_parent(library, address, topic, tmp_path):
+    place = address if library == "client" else tmp_path
+    command = [sys.executable, "-c", THREADS_IN_THE_CHILD, library, place, topic]
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=100)
+    assert (done.stdout, done.stderr) == ("0\n", "")
 
 
 @pytest.mark.parametrize("new_flag", [_forks._new_flag, _forks._ProcessIdFlag])

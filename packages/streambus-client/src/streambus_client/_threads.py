@@ -18,7 +18,7 @@ from contextvars import Context
 from functools import cache, partial
 from typing import TYPE_CHECKING, Any, Self
 
-from streambus_client.runtime.system import wait_in_steps
+from streambus_client.runtime.system import forget_waiters_in_children, wait_in_steps
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -48,6 +48,7 @@ class BackgroundThread(_Thread):
             # eventlet would mistake a thread's bound method for that thread's body.
             _thread.start_new_thread(partial(super().start), ())
         else:
+            forget_waiters_in_children()
             super().start()
 
     def run(self) -> None:
