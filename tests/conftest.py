@@ -10,7 +10,6 @@ import gc
 import importlib
 import os
 import signal
-import sys
 from pathlib import Path
 
 import pytest
@@ -21,8 +20,6 @@ from streambus_client._logs import wait_for_log
 from tests.support import violations
 
 violations.enable_checks()  # before any test module imports the broker
-if sys.platform == "win32":  # Wine 8 lacks this function, and `shutil` can do without it
-    vars(importlib.import_module("_winapi")).pop("CopyFile2", None)
 
 settings.register_profile(
     "default",

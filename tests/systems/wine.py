@@ -17,15 +17,18 @@ from tools import ROOT
 HOME = ROOT / ".tools/wine"
 PYTHON = HOME / "python"
 LAUNCHER = HOME / "venv/Scripts/python.exe"
-VERSION = "3.12"
+VERSION = "3.14"
+COMPLETE = HOME / f"complete-{VERSION}"
 TEST_LIBRARIES = (
     "avro confluent-kafka django django-tasks fastavro freezegun googleapis-common-protos"
     " grpcio-tools hypothesis jsonschema-rs kafka-python msgspec pandas polars psutil"
     " pydantic pytest pytest-benchmark pytest-timeout pytest-xdist PyYAML referencing time-machine"
-    " trio numpy<2 pyarrow<23"  # NumPy 2 calls `crealf`, which Wine 8 lacks; later pyarrows need it
+    " pyarrow trio"
 )
 # Wheels that are written in Rust import this function, which Wine 8 lacks.
 FORWARDER = "LIBRARY bcryptprimitives.dll\nEXPORTS\nProcessPrng = advapi32.SystemFunction036\n"
+# Wine 8 aborts in this function. Without it, `shutil` copies a file itself.
+STARTUP = "import _winapi; vars(_winapi).pop('CopyFile2', None)\n"
 
 
 def environment():
@@ -35,7 +38,8 @@ def environment():
         "WINEDEBUG": "-all",
         "WINEPATH": f"Z:{PYTHON};Z:{PYTHON}/Library/bin",
         # No installers and no debugger window. Wine's WMI crashes in `platform.platform()`.
-        "WINEDLLOVERRIDES": "mscoree=;mshtml=;wbemprox=;winedbg.exe=",
+        # NumPy needs Microsoft's C runtime, which comes with this Python.
+        "WINEDLLOVERRIDES": "ucrtbase=n,b;mscoree=;mshtml=;wbemprox=;winedbg.exe=",
         "PYTHONPATH": ";".join(f"Z:{each}" for each in sources),
         "PYTHONPYCACHEPREFIX": f"Z:{HOME}/bytecode",
     }
@@ -46,12 +50,13 @@ def install_python():
     HOME.mkdir(parents=True)
     create = ["micromamba", "create", "-q", "-y", "-p", PYTHON, "--platform", "win-64"]
     subprocess.run([*create, "-c", "conda-forge", f"python={VERSION}"], check=True)
+    (PYTHON / "Lib/site-packages/wine.pth").write_text(STARTUP)
     (HOME / "forwarder.def").write_text(FORWARDER)
     link = ["ld", "-m", "i386pep", "--shared", "-e", "0", "-o", PYTHON / "bcryptprimitives.dll"]
     subprocess.run([*link, HOME / "forwarder.def"], check=True)
     for command in (["wineboot", "-i"], ["wine", "winecfg", "-v", "win10"]):
         subprocess.run(command, env=environment(), check=True)
-    (HOME / "complete").touch()
+    COMPLETE.touch()
 
 
 def install_libraries():
@@ -80,7 +85,7 @@ def run_program(program, arguments):
 
 def run(arguments):
     """Run Python for Windows, and return its exit code. No process of Wine is left."""
-    if not (HOME / "complete").exists():
+    if not COMPLETE.exists():
         install_python()
     install_libraries()
     variables = environment()
