@@ -36,6 +36,10 @@ _LOOKUP_S = 1.0
 _hung_lookups: dict[str, threading.Thread] = {}  # by path
 
 
+def _is_absolute(path: str) -> bool:
+    return posixpath.isabs(path) or os.path.isabs(path)  # a command on Windows may name either
+
+
 def check_url(url: str) -> str:
     """Normalize a backup URL to the form that the cluster stores, without a trailing slash.
 
@@ -43,9 +47,9 @@ def check_url(url: str) -> str:
         BackupError: It names neither a folder nor a bucket, or holds credentials.
     """
     scheme, _, location = url.partition("://")
-    if os.path.isabs(url):
+    if _is_absolute(url):
         scheme, location = "file", url
-    if scheme == "file" and os.path.isabs(location) and "\0" not in location:
+    if scheme == "file" and _is_absolute(location) and "\0" not in location:
         return "file://" + (posixpath.normpath(location))
     if scheme in _SCHEMES and _CREDENTIALS.search(location):  # the URL is stored, logged and shown
         remedy = f"leave them out, and set {_SCHEMES[scheme]} in the environment of every broker"
