@@ -15,7 +15,7 @@ class _GuardedLock(_thread.RLock):  # type: ignore[misc]  # final only in the st
 
     __slots__ = ()
 
-    def __enter__(self) -> bool:
+    def __enter__(self) -> bool:  # type: ignore[override]  # the stubs alias it to `acquire`
         depth = self._recursion_count()  # type: ignore[attr-defined]  # missing from the stubs
         try:
             return self.acquire()

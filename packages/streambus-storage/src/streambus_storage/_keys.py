@@ -23,7 +23,7 @@ The bound is one below the real limit, because CPython compares integers below 2
 
 
 class Buffer(Protocol):
-    """A bytes-like object, as `collections.abc.Buffer` describes it from Python 3.12 on."""
+    """A bytes-like object, as `collections.abc.Buffer` describes it."""
 
     def __buffer__(self, flags: int, /) -> memoryview: ...
 

@@ -89,7 +89,7 @@ class ClientCa:
                 certificate = super().getpeercert(binary_form)
                 if binary_form or not certificate:
                     return certificate
-                verified = self._sslobj.get_verified_chain()  # public only from Python 3.13
+                verified = self._sslobj.get_verified_chain()  # the public method omits the issuers
                 chain = [ssl.PEM_cert_to_DER_cert(each.public_bytes()) for each in verified]
                 dates = {key: certificate[key] for key in ("notBefore", "notAfter")}
                 if chain[-1] in own and foreign.isdisjoint(chain):

@@ -63,9 +63,7 @@ def register_at_exit(threads: Threads) -> None:
     _unfinished.add(threads)
     multiprocessing = sys.modules.get("multiprocessing.util")
     if multiprocessing is not None and not _registered_with_multiprocessing:
-        _registered_with_multiprocessing = (
-            True  # its children end without atexit before Python 3.13
-        )
+        _registered_with_multiprocessing = True  # its children drop inherited exit handlers
         multiprocessing.Finalize(None, _at_exit, exitpriority=1)
 
 

@@ -2,7 +2,7 @@
 
 A memory mapping keeps a file's content as a descriptor does, but does not count against the
 descriptor limit. It is read only once the file is gone, because a disk error in a mapping raises
-SIGBUS. Before Python 3.13, the `mmap` module keeps a descriptor, so this module calls libc.
+SIGBUS.
 
 Windows cannot delete a mapped file (see ``DeleteFileW``), so there the descriptor stays open.
 """
@@ -10,7 +10,6 @@ Windows cannot delete a mapped file (see ``DeleteFileW``), so there the descript
 from __future__ import annotations
 
 import contextlib
-import ctypes
 import mmap
 import os
 import weakref
@@ -21,23 +20,16 @@ from streambus_storage._env.system import IS_POSIX
 MAPPINGS_MAX = 48_000
 """Linux allows a process 65,530 mappings by default, and the allocator needs some of them."""
 
-if IS_POSIX:  # pragma: no branch - Windows
-    _libc = ctypes.CDLL(None)
-    _libc.mmap.restype = ctypes.c_void_p
-    _libc.mmap.argtypes = [ctypes.c_void_p, ctypes.c_size_t, *[ctypes.c_int] * 3, ctypes.c_long]
-    _libc.munmap.argtypes = [ctypes.c_void_p, ctypes.c_size_t]
-_FAILED = ctypes.c_void_p(-1).value
 _mappings: weakref.WeakSet[MappedFile] = weakref.WeakSet()
 
 
 class MappedFile:
     """`ReadFile` on a mapping, which lasts until this object is garbage-collected."""
 
-    def __init__(self, path: str, address: int, status: os.stat_result) -> None:
+    def __init__(self, path: str, mapping: mmap.mmap, status: os.stat_result) -> None:
         self.path = path
-        self._address = address
+        self._mapping = mapping
         self._status = status
-        weakref.finalize(self, _libc.munmap, address, status.st_size).atexit = False
         _mappings.add(self)
 
     def reopen(self) -> ReadFile:
@@ -51,8 +43,7 @@ class MappedFile:
 
     def read(self, offset: int, length: int) -> bytes:
         """See `ReadFile.read`."""
-        length = min(length, self.size() - offset)
-        return ctypes.string_at(self._address + offset, length) if offset >= 0 < length else b""
+        return self._mapping[offset : offset + length] if offset >= 0 < length else b""
 
     def size(self) -> int:
         """See `ReadFile.size`."""
@@ -71,7 +62,7 @@ def map_file(file: ReadFile | None) -> MappedFile | None:
         return None
     try:
         status = os.fstat(file.fileno())
-    except OSError:
+        mapping = mmap.mmap(file.fileno(), status.st_size, prot=mmap.PROT_READ, trackfd=False)
+    except OSError, ValueError:  # ValueError: the file is empty
         return None
-    address = _libc.mmap(None, status.st_size, mmap.PROT_READ, mmap.MAP_SHARED, file.fileno(), 0)
-    return None if address == _FAILED else MappedFile(file.path, address, status)
+    return MappedFile(file.path, mapping, status)
