@@ -268,7 +268,7 @@ def compacted(tmp_path: Path) -> Iterator[str]:
         while admin.offsets("prices")[0].latest < 312:
             assert time.monotonic() < deadline, "the marker is missing"
             time.sleep(0.01)
-        while len(lines(streambus("consume", "prices", "-e", address=broker.address))) > 100:
+        while len(lines(streambus("consume", "prices", "-e", address=broker.address))) > 12:
             assert time.monotonic() < deadline, "nothing was compacted"
         yield broker.address
 

@@ -83,6 +83,7 @@ def main():
         if not suite.unpack(commits[options.release], folder):
             print(f"SKIPPED: this clone lacks release {options.release}; fetch its whole history")
             return 0 if options.slice else 1
+        suite.correct(folder, options.release)
         tests = suite.prepare(folder, suite.surface_of(options.release), options.slice)
         expected = suite.expected_failures(options.release)
         unknown = [each for each in expected if not each.startswith(tuple(tests))]

@@ -42,6 +42,17 @@ def unpack(commit, folder):
     return packed.returncode == 0
 
 
+def correct(folder, version):
+    """Fix the known faults in the setup of a release's unpacked tests."""
+    entries = tomllib.loads((HERE / "corrections.toml").read_text(encoding="utf-8"))
+    for entry in entries["correction"]:
+        if version in entry["releases"]:
+            file = folder / entry["file"]
+            source = file.read_text(encoding="utf-8")
+            assert source.count(entry["wrong"]) == 1, entry
+            file.write_text(source.replace(entry["wrong"], entry["right"]), encoding="utf-8")
+
+
 def prepare(folder, surface, is_slice=False, today=ROOT):
     """Adapt the unpacked tests, and return the IDs of the public ones.
 
