@@ -118,6 +118,7 @@ def imitate():
     for supported in (os.supports_dir_fd, os.supports_fd, os.supports_follow_symlinks):
         supported.add(stat)
     os.stat = stat
+    os.process_cpu_count = os.cpu_count  # as where `sched_getaffinity` is missing
     fcntl.F_FULLFSYNC = F_FULLFSYNC
     fcntl.fcntl = control_file
     socket.socket.send = send
