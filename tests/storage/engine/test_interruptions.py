@@ -6,16 +6,15 @@ events and raises at the n-th event, so the tests do not depend on signal timing
 
 from __future__ import annotations
 
-import contextlib
-import os
-import sys
+import functools
 import threading
 from itertools import count
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import pytest
 
 from streambus_storage import LSMTree, Options, ThreadScheduler
+from tests.support import interruptions
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -26,40 +25,7 @@ pytestmark = pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptio
 
 OPTIONS = Options(memtable_bytes=50_000, helper_processes=False, raw_values_in_log=True)
 PACKAGE = "streambus_storage"
-
-
-class Interrupted(BaseException):
-    """Raised by the signal handler; like KeyboardInterrupt, it is not an Exception."""
-
-
-@contextlib.contextmanager
-def interrupted_at(moment: int, *, deeper: bool = False) -> Iterator[list[int]]:
-    """Raise at the n-th moment within the package; yield the remaining moments.
-
-    ``deeper``: also within functions of the standard library that the package calls.
-    """
-    left = [moment]
-    folder = f"{os.sep}{PACKAGE}{os.sep}"
-
-    def look(frame: Any, event: str, argument: object) -> None:
-        if event not in ("call", "c_return"):
-            return
-        if event == "c_return" and argument.__name__ == "__enter__" and sys.version_info >= (3, 15):
-            return  # Python 3.15 reports this event, but runs no handler before the block begins
-        callers = (frame, frame.f_back) if deeper else (frame,)
-        if any(each and folder in each.f_code.co_filename for each in callers):
-            left[0] -= 1
-            if not left[0]:
-                sys.setprofile(None)
-                raise Interrupted
-
-    sys.setprofile(look)
-    try:
-        yield left
-    except Interrupted:
-        pass
-    finally:
-        sys.setprofile(None)
+interrupted_at = functools.partial(interruptions.interrupted_at, package=PACKAGE)
 
 
 def moments(step: int) -> Iterator[int]:

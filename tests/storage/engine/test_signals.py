@@ -5,18 +5,15 @@ from __future__ import annotations
 import contextlib
 import random
 import shutil
-import signal
-import threading
 import time
 from functools import partialmethod
 from typing import TYPE_CHECKING
 
 import pytest
 
-from streambus_client import _reentrant
 from streambus_storage import LSMTree, Options, StorageIOError, TreeFailedError, WriteBatch
-from streambus_storage._env import thread_locks
 from tests.storage.scenarios.disk import after_kill, contents, new_world, open_tree
+from tests.support.interruptions import Interrupted, Storm
 from tests.support.seeds import chosen_seed
 from tests.support.slices import full_only
 
@@ -26,60 +23,6 @@ if TYPE_CHECKING:
 
 INTERRUPTIONS = 400
 LIMIT_S = 60.0
-
-
-class Interrupted(BaseException):
-    """Raised by the signal handler; like KeyboardInterrupt, it is not an Exception."""
-
-
-class Storm:
-    """Signals to the main thread, some thousand a second, that raise while `armed`."""
-
-    def __init__(self, seed: int) -> None:
-        self.armed = False
-        self.raised = 0
-        self._random = random.Random(seed)
-        self._main = threading.main_thread().ident or 0
-        self._over = threading.Event()
-        self._thread = threading.Thread(target=self._blow)
-
-    def _handle(self, number: int, frame: object) -> None:
-        if self.armed:
-            self.armed = False
-            self.raised += 1
-            raise Interrupted
-
-    def _blow(self) -> None:
-        while not self._over.wait(self._random.random() * 0.0005):
-            signal.pthread_kill(self._main, signal.SIGUSR1)
-
-    def __enter__(self) -> Storm:
-        self._before = signal.signal(signal.SIGUSR1, self._handle)
-        self._thread.start()
-        return self
-
-    def __exit__(self, *exc: object) -> None:
-        self.armed = False
-        self._over.set()
-        self._thread.join()
-        signal.signal(signal.SIGUSR1, self._before)
-
-
-@pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")
-@pytest.mark.parametrize("depth", [0, 1])
-@pytest.mark.parametrize("module", [thread_locks, _reentrant], ids=["storage", "client"])
-def test_an_interrupted_with_statement_leaves_the_lock_as_it_was(module, depth):
-    lock = module.reentrant_lock()
-    for _ in range(depth):
-        lock.acquire()
-    with Storm(chosen_seed()) as storm:
-        while storm.raised < 40:
-            with contextlib.suppress(Interrupted):
-                storm.armed = True
-                while storm.armed:
-                    with lock:
-                        pass
-            assert lock._recursion_count() == depth
 
 
 def writes(source: random.Random) -> Iterator[dict[bytes, bytes]]:

@@ -18,7 +18,7 @@ import weakref
 from random import Random
 from typing import TYPE_CHECKING, Protocol
 
-from streambus_client._reentrant import reentrant_lock
+from streambus_client._interpreter import reentrant_lock
 from streambus_client.runtime.system import page_wiped_by_fork
 
 if TYPE_CHECKING:

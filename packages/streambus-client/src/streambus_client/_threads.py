@@ -18,7 +18,8 @@ from contextvars import Context
 from functools import cache, partial
 from typing import TYPE_CHECKING, Any, Self
 
-from streambus_client.runtime.system import forget_waiters_in_children, wait_in_steps
+from streambus_client._interpreter import forget_waiters_in_children
+from streambus_client.runtime.system import wait_in_steps
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -14,11 +14,11 @@ from streambus_client._aio._pool import AsyncConnectionPool
 from streambus_client._aio._primitives import wait_notified
 from streambus_client._aio._tasks import BackgroundTasks, current_clock, current_loop, start_in_loop
 from streambus_client._forks import reset_if_forked
+from streambus_client._interpreter import reentrant_lock
 from streambus_client._logs import ClientLog
 from streambus_client._network.discovery import discover_brokers, knows_few_brokers
 from streambus_client._network.metadata import SMALL_CLUSTER_AGE_S_MAX
 from streambus_client._network.operations import Call, LeaderCheck, Operation, Parallel, Session
-from streambus_client._reentrant import reentrant_lock
 from streambus_client._tracebacks import without_frames
 from streambus_client.errors import ClientClosedError, ClientError, OtherProcessError, unpicklable
 from streambus_client.runtime.clocks import monotonic

@@ -19,6 +19,7 @@ from streambus_client._aio._pool import AsyncConnectionPool
 from streambus_client._aio._signal import Signal
 from streambus_client._aio._tasks import BackgroundTasks, current_loop
 from streambus_client._group.requests import leave, send_heartbeat
+from streambus_client._interpreter import reentrant_lock
 from streambus_client._logs import ClientLog
 from streambus_client._network.operations import (
     RESPONSE_TIMEOUT_S,
@@ -28,7 +29,6 @@ from streambus_client._network.operations import (
 )
 from streambus_client._queue.core import QueueCore
 from streambus_client._queue.other_queues import require_queue, warn_of_other_queues
-from streambus_client._reentrant import reentrant_lock
 from streambus_client.errors import (
     ClientError,
     ConnectionLostError,

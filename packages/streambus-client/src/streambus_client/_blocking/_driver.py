@@ -14,6 +14,7 @@ from streambus_client._blocking._pool import ConnectionPool
 from streambus_client._blocking._primitives import wait_notified
 from streambus_client._blocking._time_limit import current_deadline, limited_s
 from streambus_client._forks import register_for_fork, reset_if_forked
+from streambus_client._interpreter import reentrant_lock
 from streambus_client._logs import ClientLog
 from streambus_client._network.operations import (
     OVERDUE_S,
@@ -24,7 +25,6 @@ from streambus_client._network.operations import (
     Parallel,
     Session,
 )
-from streambus_client._reentrant import reentrant_lock
 from streambus_client._tracebacks import without_frames
 from streambus_client.errors import ClientClosedError, ClientError, unpicklable
 from streambus_client.runtime.clocks import monotonic

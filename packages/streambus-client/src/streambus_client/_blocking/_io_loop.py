@@ -27,8 +27,8 @@ from typing import Any, TypeAlias, TypeVar
 
 from streambus_client._blocking._signal import SharedThread, wake
 from streambus_client._forks import on_fork, reset_if_forked
+from streambus_client._interpreter import reentrant_lock
 from streambus_client._network.sockets import self_closing_socket
-from streambus_client._reentrant import reentrant_lock
 from streambus_client.runtime.clocks import monotonic
 from streambus_client.runtime.system import wait_readable
 

@@ -25,6 +25,7 @@ from typing import TYPE_CHECKING, Any
 from streambus_client._blocking._connection import BlockingConnection
 from streambus_client._blocking._primitives import wait_notified
 from streambus_client._blocking._time_limit import current_deadline, limited_s
+from streambus_client._interpreter import reentrant_lock
 from streambus_client._network.operations import (
     NO_RESPONSE,
     OVERDUE_S,
@@ -32,7 +33,6 @@ from streambus_client._network.operations import (
     ConnectionsBusyError,
     WriteOutcome,
 )
-from streambus_client._reentrant import reentrant_lock
 from streambus_client._wait_queue import Ticket, WaitQueue
 from streambus_client.errors import ClientError, ConnectionLostError, RequestTimedOutError
 from streambus_client.runtime.clocks import monotonic

@@ -13,13 +13,13 @@ from streambus_client._blocking._locks import call_locked, clean_up_locked, wait
 from streambus_client._blocking._producer_io import SendingClient
 from streambus_client._blocking._signal import Signal, is_lock_owned
 from streambus_client._blocking._time_limit import current_deadline, limited_s, time_limit
+from streambus_client._interpreter import reentrant_lock
 from streambus_client._network.metadata import STALE_METADATA_CODES
 from streambus_client._network.operations import NO_RESPONSE, WriteOutcome
 from streambus_client._producer.core import validate_record
 from streambus_client._producer.idempotence import SEQUENCE_CODES
 from streambus_client._producer.partitioners import CustomPartitioner
 from streambus_client._producer.sends import FirstAttempt, send_result, timed_out
-from streambus_client._reentrant import reentrant_lock
 from streambus_client._tracebacks import own_copy, without_frames
 from streambus_client._tracing import frame_context
 from streambus_client.errors import ClientError

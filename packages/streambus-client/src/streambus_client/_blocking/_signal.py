@@ -19,7 +19,7 @@ import threading
 import time
 from typing import TYPE_CHECKING
 
-from streambus_client._reentrant import reentrant_lock
+from streambus_client._interpreter import reentrant_lock
 from streambus_client._threads import BackgroundThread
 from streambus_client.errors import ClientError
 from streambus_client.runtime.clocks import monotonic

@@ -11,7 +11,6 @@ import io
 import os
 import sys
 from contextlib import closing, contextmanager, suppress
-from functools import cache
 from typing import TYPE_CHECKING, Any
 
 from streambus_client.runtime.clocks import monotonic
@@ -398,26 +397,6 @@ def page_wiped_by_fork() -> mmap.mmap | None:
                 page.madvise(_MADV_WIPEONFORK)
                 return page
     return None
-
-
-@cache
-def forget_waiters_in_children() -> None:
-    """Make every fork clear CPython's table of waiting threads, as ``os.fork`` does.
-
-    The table points into their stacks, which a child that was forked in C reuses for its own
-    threads. A lock or a queue could then crash that child.
-    """
-    if sys.platform == "win32":
-        return
-    with suppress(ImportError, OSError, AttributeError):  # another interpreter or C library
-        import ctypes
-
-        libc = ctypes.CDLL(None)
-        clear = ctypes.pythonapi["_PyParkingLot_AfterFork"]
-        if hasattr(libc, "__register_atfork"):  # glibc links `pthread_atfork` statically
-            libc["__register_atfork"](None, None, clear, None)
-        else:
-            libc.pthread_atfork(None, None, clear)
 
 
 def can_measure_memory() -> bool:

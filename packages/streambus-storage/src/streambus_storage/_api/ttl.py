@@ -13,7 +13,7 @@ import time
 from bisect import bisect_right
 from typing import TYPE_CHECKING
 
-from streambus_storage._env.thread_locks import reentrant_lock
+from streambus_storage._interpreter import reentrant_lock
 from streambus_storage._keys import as_key, as_value
 from streambus_storage.errors import (
     ConflictError,

@@ -27,11 +27,11 @@ def _system_call() -> Callable[[int, int, int, int], int] | None:
     """Look up fallocate in the C library, importing ctypes lazily; None if unavailable."""
     if not IS_LINUX:  # pragma: no cover - other systems
         return None
-    import ctypes
-
     try:
+        import ctypes
+
         function: Any = ctypes.CDLL(None, use_errno=True).fallocate
-    except OSError, AttributeError:  # pragma: no cover - glibc and musl have it
+    except ImportError, OSError, AttributeError:  # glibc and musl have it, but ctypes is optional
         return None
     function.argtypes = [ctypes.c_int, ctypes.c_int, ctypes.c_long, ctypes.c_long]
     function.restype = ctypes.c_int

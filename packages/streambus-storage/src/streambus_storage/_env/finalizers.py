@@ -24,9 +24,9 @@ import warnings
 import weakref
 from typing import TYPE_CHECKING, Protocol
 
-from streambus_storage._env.fork_flag import forget_waiters_in_children, new_flag
+from streambus_storage._env.fork_flag import new_flag
 from streambus_storage._env.system import WAIT_SECONDS_MAX
-from streambus_storage._env.thread_locks import reentrant_lock
+from streambus_storage._interpreter import reentrant_lock
 
 if TYPE_CHECKING:
     import threading
@@ -155,4 +155,3 @@ def abandon_if_forked() -> None:
 atexit.register(_at_exit)
 if hasattr(os, "register_at_fork"):  # pragma: no branch - missing where nothing can fork
     os.register_at_fork(after_in_child=abandon_if_forked)
-    forget_waiters_in_children()

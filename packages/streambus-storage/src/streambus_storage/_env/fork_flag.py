@@ -7,7 +7,6 @@ write can test it without a system call. Elsewhere it compares the process id.
 from __future__ import annotations
 
 import contextlib
-import ctypes
 import mmap
 import os
 
@@ -39,18 +38,3 @@ def new_flag() -> mmap.mmap | ProcessIdFlag:
                 page.madvise(_MADV_WIPEONFORK)
                 return page
     return ProcessIdFlag()
-
-
-def forget_waiters_in_children() -> None:
-    """Make every fork clear CPython's table of waiting threads, as ``os.fork`` does.
-
-    The table points into their stacks, which a child that was forked in C reuses for its own
-    threads. A lock or a queue could then crash that child.
-    """
-    with contextlib.suppress(OSError, AttributeError):  # another interpreter or C library
-        libc = ctypes.CDLL(None)
-        clear = ctypes.pythonapi["_PyParkingLot_AfterFork"]
-        if hasattr(libc, "__register_atfork"):  # glibc links `pthread_atfork` statically
-            libc["__register_atfork"](None, None, clear, None)
-        else:
-            libc.pthread_atfork(None, None, clear)

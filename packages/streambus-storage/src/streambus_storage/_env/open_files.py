@@ -12,7 +12,8 @@ import weakref
 from collections import deque
 from typing import TYPE_CHECKING, Any, Protocol
 
-from streambus_storage._env.thread_locks import is_owned, reentrant_lock
+from streambus_storage._env.thread_locks import is_owned
+from streambus_storage._interpreter import reentrant_lock
 
 if TYPE_CHECKING:
     import threading

@@ -28,7 +28,8 @@ from collections.abc import Callable
 from typing import Protocol
 
 from streambus_storage._env.system import WAIT_SECONDS_MAX
-from streambus_storage._env.thread_locks import is_owned, reentrant_lock
+from streambus_storage._env.thread_locks import is_owned
+from streambus_storage._interpreter import forget_waiters_in_children, reentrant_lock
 
 logger = logging.getLogger("streambus_storage")
 
@@ -185,6 +186,7 @@ class ThreadScheduler:
     """The default `Scheduler`, based on threads and the monotonic clock."""
 
     def __init__(self) -> None:
+        forget_waiters_in_children()  # not in a worker's start, which a signal handler may cause
         self._waiting: list[threading.Lock] = []  # one lock per waiter, released by `notify`
         self._workers: list[weakref.ref[ThreadWorker]] = []
 

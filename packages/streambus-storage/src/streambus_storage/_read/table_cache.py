@@ -15,7 +15,8 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING
 from weakref import WeakSet, WeakValueDictionary
 
-from streambus_storage._env.thread_locks import is_owned, reentrant_lock
+from streambus_storage._env.thread_locks import is_owned
+from streambus_storage._interpreter import reentrant_lock
 from streambus_storage._sstable.reader import Table
 
 if TYPE_CHECKING:
