@@ -338,6 +338,23 @@ if library == "client":
 
     inherited = Producer(place)
     inherited.submit(topic, b"").result()
+elif library == "raft":
+    import asyncio
+    from streambus_raft import FileLogStorage, MemoryNetwork, RaftServer
+    from tests.raft.servers import Register, put
+
+    async def start():
+        await server.__aenter__()
+        await server.wait_for_leader()
+        await server.propose(put("key", 1))
+        running.set()
+        await asyncio.Event().wait()
+
+    inherited, running = FileLogStorage(place, node_id=1), threading.Event()
+    transport = MemoryNetwork().transport(1)
+    server = RaftServer(1, [1], Register(), inherited, transport, bootstrap=True)
+    threading.Thread(target=asyncio.run, args=[start()], daemon=True).start()
+    running.wait()
 else:
     from streambus_storage import LSMTree
 
@@ -364,7 +381,7 @@ inherited.close()
 """
 
 
-@pytest.mark.parametrize("library", ["client", "storage"])
+@pytest.mark.parametrize("library", ["client", "raft", "storage"])
 def test_a_child_survives_waking_a_thread_of_its_parent(library, address, topic, tmp_path):
     place = address if library == "client" else tmp_path
     command = [sys.executable, "-c", THREADS_IN_THE_CHILD, library, place, topic]

@@ -13,6 +13,7 @@ from streambus_raft import FileLogStorage
 from streambus_raft.errors import ReentrantCallError, StorageError
 from streambus_raft.testing import SimulatedFileSystem
 from tests.raft.storage.test_file import MEMBERS, write_of
+from tests.support.interruptions import interrupted_at
 
 HOME = os.path.dirname(streambus_raft.__file__)
 CALLS = {
@@ -69,3 +70,21 @@ def test_handler_works_or_raises_and_loses_nothing(name, handler):
         outcomes.add(outcome)
     assert "done" in outcomes
     assert "refused" in outcomes or (handler, name) in (("sync", "write"), ("sync", "compact"))
+
+
+@pytest.mark.parametrize("name", ["write", "sync", "save_snapshot", "compact"])
+def test_the_log_closes_after_a_handler_has_raised(name):
+    for moment in count(1):
+        files = SimulatedFileSystem(Random(1))
+        storage = FileLogStorage("/log", node_id=1, files=files)
+        storage.write(write_of(1, 3))
+        storage.save_snapshot(1, MEMBERS, [b"state"])
+        storage.sync()
+        with interrupted_at(moment, package="streambus_raft") as left:
+            CALLS[name](storage)
+        storage.close()
+        with contextlib.closing(FileLogStorage("/log", node_id=1, files=files)) as again:
+            assert again.last_index() >= 3
+        if left[0]:
+            break
+    assert moment > 3

@@ -6,6 +6,7 @@ import threading
 from queue import Empty, SimpleQueue
 from typing import TYPE_CHECKING, Protocol, runtime_checkable
 
+from streambus_raft._interpreter import forget_waiters_in_children
 from streambus_raft.errors import StorageError
 
 if TYPE_CHECKING:
@@ -47,6 +48,7 @@ class Persister:
         self._requests: SimpleQueue[int | None] = SimpleQueue()
         self._thread: threading.Thread | None = None
         self._loop_thread_id = threading.get_ident()
+        forget_waiters_in_children()  # also for the threads that write snapshots
         if self._sync_soon is None:
             self._thread = threading.Thread(target=self._run, name="raft-persister", daemon=True)
             self._thread.start()

@@ -13,10 +13,10 @@ from __future__ import annotations
 
 import contextlib
 import os
-import threading
 from typing import TYPE_CHECKING, Final
 
 from streambus_raft._arguments import check_setting, check_text
+from streambus_raft._interpreter import reentrant_lock
 from streambus_raft._model.codec import TEXT_CHARACTERS_MAX
 from streambus_raft._model.entry import ENTRY_OVERHEAD_BYTES, entries_bytes, limit_bytes
 from streambus_raft._model.storage import EMPTY_SNAPSHOT, SnapshotMeta, StorageState, Write
@@ -47,6 +47,7 @@ from streambus_raft.errors import (
 )
 
 if TYPE_CHECKING:
+    import threading
     from collections.abc import Iterable
 
     from streambus_raft._model.entry import Entry
@@ -121,9 +122,9 @@ class FileLogStorage:
         self.torn: TornTail | None = None
         self._files: FileSystem = files or RealFileSystem()
         self._cache_bytes = cache_bytes
-        self._flush_lock = threading.RLock()
-        self._index_lock = threading.RLock()
-        self._snapshot_lock = threading.RLock()
+        self._flush_lock = reentrant_lock()
+        self._index_lock = reentrant_lock()
+        self._snapshot_lock = reentrant_lock()
         self._failure: StorageError | None = None
         self._data_loss: str | None = None
         self._closed = False

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import threading
 from typing import TYPE_CHECKING
 
 from xxhash import xxh3_64_intdigest
 
 from streambus_raft._arguments import check_setting
+from streambus_raft._interpreter import reentrant_lock
 from streambus_raft._model.hard_state import HardState
 from streambus_raft._model.storage import EMPTY_SNAPSHOT, SnapshotMeta, StorageState, Write
 from streambus_raft._storage.log_index import LogIndex, RecordLocation
@@ -41,7 +41,7 @@ class MemoryLogStorage:
         self._hard_state = HardState()
         self._index = LogIndex(0, Term(0))
         self._snapshot = (EMPTY_SNAPSHOT, b"")
-        self._snapshot_lock = threading.RLock()  # another thread or a signal handler may save one
+        self._snapshot_lock = reentrant_lock()  # another thread or a signal handler may save one
         self._data_loss: str | None = None
         self._partial: SnapshotMeta | None = None
         self._partial_data = bytearray()
