@@ -9,8 +9,9 @@ from typing import TYPE_CHECKING
 import pytest
 
 from streambus_storage import LSMTree, Options, TreeFailedError, repair
-from tests.storage.engine.test_interruptions import Interrupted, interrupted_at
+from tests.storage.engine.test_interruptions import interrupted_at
 from tests.storage.scenarios.disk import PATH, SMALL, after_kill, contents, new_world, open_tree
+from tests.support.interruptions import Interrupted
 
 if TYPE_CHECKING:
     from pathlib import Path
