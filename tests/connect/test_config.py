@@ -1,6 +1,6 @@
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Literal
+from typing import TYPE_CHECKING, Literal
 
 import pytest
 
@@ -10,6 +10,9 @@ from streambus_connect._config.file import Section, read_sections
 from streambus_connect._config.secrets import find_secrets, redact
 from streambus_connect.errors import ConfigError
 from tests.connect.events import SOURCE
+
+if TYPE_CHECKING:
+    from decimal import Decimal
 
 
 @dataclass
@@ -44,6 +47,11 @@ class Lazy(RecordSink):
         yield
 
 
+class Annotated(Discard):
+    settings: Settings
+    limit: Decimal
+
+
 SINK = f'[sinks.out]\ntype = "{__name__}:Discard"\ntopics = ["a*"]\n'
 
 
@@ -54,6 +62,10 @@ def load(tmp_path):
         return load_connector(read_sections(tmp_path / "connect.toml")[0])
 
     return loaded
+
+
+def test_plugin_may_name_types_that_only_a_type_checker_imports(load):
+    assert load(SINK.replace("Discard", "Annotated") + "port = 7").settings == Settings(port=7)
 
 
 @pytest.mark.parametrize(("plugin", "message"), [("Async", "async def handle"), ("Lazy", "yield")])

@@ -6,6 +6,7 @@ import json
 import os
 import sys
 import time
+from typing import TYPE_CHECKING
 
 from asgiref.sync import sync_to_async
 from django.contrib.contenttypes import models  # noqa: F401 - fails before django.setup()
@@ -14,6 +15,9 @@ from django.dispatch import receiver
 
 from streambus_client import GiveUp
 from streambus_client.django._api import base, signals
+
+if TYPE_CHECKING:
+    from decimal import Decimal
 
 task = base.task
 loops = set()
@@ -34,6 +38,11 @@ def write_journal(task_result, **_):
 
 def atomic(_record):
     return transaction.atomic()
+
+
+@task
+def annotated(amount: Decimal) -> Decimal:
+    return amount
 
 
 @task

@@ -177,6 +177,10 @@ def test_old_connections_are_closed_between_jobs_and_outside_the_wrappers(projec
         assert project.run("use_async_connection.enqueue()") == 1
 
 
+def test_a_task_may_name_types_that_only_a_type_checker_imports(project):
+    assert project.run("annotated.enqueue(3)") == 3
+
+
 def test_a_task_that_0_9_0_has_stored_runs(project):
     value = (
         b'{"version":1,"id":"stored","task":"tasks:echo","args":[1],"kwargs":{"a":2},'

@@ -187,3 +187,9 @@ def test_wrong_function_is_refused_at_the_start(functions, message):
 
 def test_wrapper_without_a_context_manager_stops_the_worker():
     assert run("plain", wrappers="handle") == ["StartError"]
+
+
+def test_handler_may_name_types_that_only_a_type_checker_imports():
+    with open("hooks.py", "a") as file:
+        file.write("\n\ndef annotated(record: NotImported) -> None:\n    pass\n")
+    assert run("plain", handler="annotated") == [None]

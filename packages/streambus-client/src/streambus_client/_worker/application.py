@@ -6,6 +6,7 @@ import importlib
 import inspect
 import os
 import traceback
+from annotationlib import Format
 from contextlib import asynccontextmanager, contextmanager
 from functools import cached_property
 from operator import attrgetter
@@ -146,7 +147,10 @@ def _load_context_function(reference: str, argument_count: int) -> Callable[...,
 
 def _check_signature(reference: str, function: Callable[..., Any], argument_count: int) -> None:
     try:
-        inspect.signature(function, follow_wrapped=False).bind(*[None] * argument_count)
+        signature = inspect.signature(
+            function, follow_wrapped=False, annotation_format=Format.FORWARDREF
+        )
+        signature.bind(*[None] * argument_count)
     except TypeError as error:
         wanted = ("no argument", "one argument", "two arguments")[argument_count]
         raise InvalidArgumentError(reference, f"must take {wanted}: {error}") from None

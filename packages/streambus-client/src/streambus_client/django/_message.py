@@ -7,8 +7,9 @@ from __future__ import annotations
 
 import inspect
 import json
+from annotationlib import Format
 from datetime import UTC, datetime
-from functools import cache
+from functools import cache, partial
 from importlib import import_module
 from typing import Any, NamedTuple
 
@@ -19,7 +20,7 @@ from streambus_client._group.retries import GiveUp
 from streambus_client.django._api import InvalidTask, base
 
 _VERSION = 1
-_signature = cache(inspect.signature)
+_signature = cache(partial(inspect.signature, annotation_format=Format.FORWARDREF))
 
 
 class Message(NamedTuple):

@@ -8,6 +8,7 @@ import pkgutil
 import re
 import shlex
 import sys
+from annotationlib import Format, ForwardRef, get_annotations
 from dataclasses import MISSING, dataclass, field, fields, is_dataclass
 from difflib import get_close_matches
 from importlib.metadata import entry_points
@@ -169,7 +170,8 @@ def _load_plugin(section: Section, name: str) -> tuple[type, type[Options]]:
         if isinstance(plugin, type) and issubclass(plugin, base):
             if missing := getattr(plugin, "__abstractmethods__", ()):
                 raise ConfigError("type", f"lacks the methods {', '.join(sorted(missing))}")
-            for method in dir(base):  # its call would return at once, and look like a success
+            # A call of such a method would return at once, and look like a success.
+            for method, _ in inspect.getmembers(base, callable):
                 function = getattr(plugin, method)
                 if inspect.iscoroutinefunction(function) or inspect.isasyncgenfunction(function):
                     raise ConfigError(
@@ -184,8 +186,11 @@ def _load_plugin(section: Section, name: str) -> tuple[type, type[Options]]:
 
 def _settings_class(plugin: type) -> Any:
     """Resolve only the annotation of ``settings``; others may name types that are not imported."""
-    owner = next(each for each in plugin.__mro__ if "settings" in inspect.get_annotations(each))
-    declared = inspect.get_annotations(owner)["settings"]
+    annotated = {each: get_annotations(each, format=Format.FORWARDREF) for each in plugin.__mro__}
+    owner = next(each for each, names in annotated.items() if "settings" in names)
+    declared = annotated[owner]["settings"]
+    if isinstance(declared, ForwardRef):
+        declared = declared.__forward_arg__
     if isinstance(declared, str):
         declared = vars(owner).get(declared) or pkgutil.resolve_name(
             f"{owner.__module__}:{declared}"
