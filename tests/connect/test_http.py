@@ -15,6 +15,7 @@ from streambus_client import Avro, Json, Record, RetryAfter, Topic
 from streambus_connect.errors import ConfigError, InvalidRecordError, OutageError
 from tests.broker.secured import Certificates
 from tests.connect.endpoint import Endpoint
+from tests.support.homemade_ca import write_homemade_ca
 
 OLD, NEW, OTHER = (f"whsec_{base64.b64encode(bytes([n]) * 32).decode()}" for n in range(3))
 RECORD = Record("shop.orders", 2, 7, 1000, b"k", '{"name": "Zoë"}'.encode(), ())
@@ -230,6 +231,16 @@ def test_private_ca_is_required_and_check_sends_no_request(sink, tls):
         assert [each.is_error for each in plugin.check([])] == [False]
         plugin.handle(RECORD)
         assert server.accepted() == [RECORD.value]
+
+
+def test_homemade_ca_is_trusted_as_a_setting_or_by_the_system(sink, tmp_path, monkeypatch):
+    with Endpoint(write_homemade_ca(tmp_path)) as server:
+        sink(url=server.url, ca_file="ca.crt").handle(RECORD)
+        with pytest.raises(OutageError, match="mismatch"):
+            sink(url=server.url.replace("127.0.0.1", "localhost"), ca_file="ca.crt").handle(RECORD)
+        monkeypatch.setenv("SSL_CERT_FILE", f"{tmp_path}/ca.crt")
+        sink(url=server.url).handle(RECORD)
+        assert server.accepted() == [RECORD.value] * 2
 
 
 def test_invalid_settings_are_named_but_not_quoted(sink, endpoint):

@@ -22,6 +22,7 @@ from urllib3.exceptions import HTTPError
 
 from streambus_client import RetryAfter
 from streambus_client.inputs.framing import header_frame, prefixed, schema_id_of
+from streambus_client.runtime.tls import without_strict_profile
 from streambus_connect._config.options import expand_home
 from streambus_connect._plugin import Context, Finding, RecordSink
 from streambus_connect._refusal import RefusalError
@@ -162,6 +163,13 @@ class _Connection(HTTPConnection):
 
 class _TlsConnection(HTTPSConnection):
     response_class = _Response
+
+    def connect(self) -> None:
+        """Use a new context, into which urllib3 loads the present content of ``ca_file``."""
+        self.ssl_context = without_strict_profile(urllib3.util.create_urllib3_context())
+        if not self.ca_certs:
+            self.ssl_context.load_default_certs()
+        super().connect()
 
     def request(self, *arguments: Any, **options: Any) -> None:
         """A server may respond with status 413, and close before it has read the body."""

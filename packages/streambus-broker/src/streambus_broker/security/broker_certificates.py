@@ -6,6 +6,8 @@ import socket
 import ssl
 from typing import TYPE_CHECKING
 
+from streambus_client.runtime.tls import without_strict_profile
+
 if TYPE_CHECKING:
     from streambus_broker.security.authority import Authority
 
@@ -18,7 +20,7 @@ def is_accepted(authority: Authority, host: str, port: int) -> bool:
     Raises:
         OSError: The broker does not respond.
     """
-    context = ssl.create_default_context(cadata=authority.trusted.decode())
+    context = without_strict_profile(ssl.create_default_context(cadata=authority.trusted.decode()))
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # an intermediate CA needs no root
     context.check_hostname = False  # only the issuer matters here, not the name
     with socket.create_connection((host, port), _RESPONSE_TIMEOUT_S) as plain:

@@ -24,6 +24,7 @@ from streambus_broker.errors import BrokerError
 from streambus_client.inputs.documents import parse_json
 from streambus_client.inputs.paths import read_bytes
 from streambus_client.inputs.text import decode_text
+from streambus_client.runtime.tls import without_strict_profile
 
 _KEY_TYPES = ("RSA", "EC", "OKP")
 _RSA_ALGORITHMS = ("RS256", "RS384", "RS512", "PS256", "PS384", "PS512")
@@ -184,7 +185,7 @@ def fetch(url: str, ca_file: str = "", token_file: str = "") -> bytes:
 
 def _tls_context(ca_file: str) -> ssl.SSLContext:
     try:
-        return ssl.create_default_context(cafile=ca_file or None)
+        return without_strict_profile(ssl.create_default_context(cafile=ca_file or None))
     except OSError as exc:
         raise TokensError(ca_file, f"has no usable CA certificate: {exc}", "oauth_keys_ca") from exc
 

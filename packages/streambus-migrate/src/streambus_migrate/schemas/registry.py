@@ -5,11 +5,13 @@ from __future__ import annotations
 import base64
 import http.client
 import json
+import ssl
 import time
 from email.utils import parsedate_to_datetime
 from typing import Any
 from urllib.parse import quote, unquote, urlsplit
 
+from streambus_client.runtime.tls import without_strict_profile
 from streambus_migrate.errors import RegistryError
 
 _ACCEPT = "application/vnd.schemaregistry.v1+json, application/json"
@@ -49,8 +51,11 @@ class Registry:
                 raise ValueError
             secure = parts.scheme == "https"
             kind = http.client.HTTPSConnection if secure else http.client.HTTPConnection
+            tls: dict[str, Any] = {}
+            if secure:
+                tls["context"] = without_strict_profile(ssl.create_default_context())
             host, port = parts.hostname.encode("idna").decode(), parts.port or kind.default_port
-            self._connection = kind(host, port, timeout=_RESPONSE_TIMEOUT_S)
+            self._connection = kind(host, port, timeout=_RESPONSE_TIMEOUT_S, **tls)
             self._base = quote(parts.path.rstrip("/"), safe="/%:,;=+")
         except ValueError, http.client.InvalidURL:
             problem = (

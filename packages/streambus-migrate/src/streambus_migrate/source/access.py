@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING
 
 from streambus_client.errors import InputError
 from streambus_client.inputs.pem import read_pem
+from streambus_client.runtime.tls import without_strict_profile
 from streambus_migrate.config.properties import parse, read_bytes
 from streambus_migrate.errors import AccessError, MigrateError
 from streambus_migrate.source.jaas import parse_jaas_options
@@ -91,7 +92,7 @@ class SecurityConfig:
         if not self.tls:
             return None
         try:
-            context = _trusting(self.authority)
+            context = without_strict_profile(_trusting(self.authority))
             if self.certificate:
                 with tempfile.TemporaryDirectory() as folder:  # `ssl` loads keys only by path
                     path = os.path.join(folder, "client.pem")
