@@ -94,8 +94,8 @@ def unpack(archive: str, site: str) -> None:
 def main() -> None:
     """Run the command line."""
     if this_machine() != BUILT_FOR:
-        here = f"this is {this_machine()}"
-        sys.exit(f"streambus: this file was built for {BUILT_FOR}, {here}; build one here")
+        problem = f"this file was built for {BUILT_FOR}, this is {this_machine()}"
+        sys.exit(f"streambus: {problem}; run it with that Python, or build one here")
     site = os.path.join(cache_folder(), DIGEST)
     if not is_complete(site):
         try:
