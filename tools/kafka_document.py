@@ -172,9 +172,9 @@ and assignments. Only these differences are allowed:
 - `share.partition.max.record.locks` counts locked records, not the distance between offsets. One
   held record does not stop the later ones.
 - Every member is assigned all partitions of its topics.
-- Retried fetches [shrink towards the last attempt](../clients/queues.md#retries). After a lost
-  lock, a close, or the release of a whole poll, that attempt waits for a member that holds no other
-  record on any broker.
+- Retried fetches [shrink towards the last attempt](../reference/consumers.md#isolating-a-bad-job).
+  After a lost lock, a close, or the release of a whole poll, that attempt waits for a member that
+  holds no other record on any broker.
 - Acknowledging an offset that the member does not hold always gets `INVALID_RECORD_STATE`.
 - A partition is listed once a member has fetched from it, or its offset was set. A start offset
   outside the log moves to the log's nearest end.

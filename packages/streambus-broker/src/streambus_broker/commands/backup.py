@@ -62,7 +62,7 @@ def start(
     url: Annotated[
         str,
         typer.Argument(
-            metavar="URL", help="A folder that all brokers share, or an s3:// or gs:// URL."
+            metavar="URL", help="A folder that all brokers share, or an s3://, gs:// or az:// URL."
         ),
     ],
     keep: Annotated[

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from collections.abc import Collection
 
-_ENTRY_OVERHEAD_BYTES = 200  # two lists, a deque slot and the bytes object, on CPython 3.11
+_ENTRY_OVERHEAD_BYTES = 200  # two lists, a deque slot and the bytes object
 _SHRINK_SHARE = 32  # this share of the limit is freed at once when the cache is full
 _COMPACT_AT = 8  # evicted entries that accumulate before a partition's lists are trimmed
 
