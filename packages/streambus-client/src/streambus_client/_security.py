@@ -14,6 +14,7 @@ from streambus_client._logs import log_later
 from streambus_client.errors import ConnectionLostError, InputError, InvalidArgumentError
 from streambus_client.inputs.paths import expand_path
 from streambus_client.inputs.text import read_secret
+from streambus_client.runtime.paths import exists, is_dir
 from streambus_protocol import AuthenticateRequest, as_bytes
 
 if TYPE_CHECKING:
@@ -122,17 +123,17 @@ class Security:
         """
         name = name or os.environ.get(PROFILE_VARIABLE, "") or DEFAULT_PROFILE
         folder = cls.folder_of(name)
-        if not folder.is_dir():
+        if not is_dir(folder):
             raise InvalidArgumentError(
                 "security",
                 f"profile {name!r} does not exist ({folder}); `streambus security init` makes one",
             )
-        authority = folder / AUTHORITY if (folder / AUTHORITY).exists() else None
-        if (folder / USER).exists():
+        authority = folder / AUTHORITY if exists(folder / AUTHORITY) else None
+        if exists(folder / USER):
             return cls(authority, user=_read(folder / USER), password=folder / PASSWORD)
-        if (folder / TOKEN).exists():
+        if exists(folder / TOKEN):
             return cls(authority, token=folder / TOKEN)
-        key_password = folder / KEY_PASSWORD if (folder / KEY_PASSWORD).exists() else None
+        key_password = folder / KEY_PASSWORD if exists(folder / KEY_PASSWORD) else None
         return cls(authority, folder / CERTIFICATE, folder / KEY, key_password=key_password)
 
     @classmethod
@@ -146,7 +147,7 @@ class Security:
         """
         name = os.environ.get(PROFILE_VARIABLE, "")
         try:
-            if name == _OFF or (not name and not cls.folder_of(DEFAULT_PROFILE).is_dir()):
+            if name == _OFF or (not name and not is_dir(cls.folder_of(DEFAULT_PROFILE))):
                 return None
         except InvalidArgumentError:  # a user without a home has no default profile
             return None

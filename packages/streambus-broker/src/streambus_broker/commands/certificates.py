@@ -19,6 +19,7 @@ from streambus_client import Admin, Security
 from streambus_client.errors import ClientError, NotAllowedError, UnsupportedByBrokerError
 from streambus_client.inputs import options
 from streambus_client.inputs.paths import expand_path
+from streambus_client.runtime.paths import exists
 from streambus_client.runtime.terminal import print_lines, write_data
 
 if TYPE_CHECKING:
@@ -111,7 +112,7 @@ def locate(
 
 def _is_only_in_former_folder(name: str, served: Path) -> bool:
     with suppress(OSError):  # a folder that may not be read may well have the file
-        return (_FORMER_DATA_DIR / "security" / name).exists() and not (served / name).exists()
+        return exists(_FORMER_DATA_DIR / "security" / name) and not exists(served / name)
     return False
 
 

@@ -42,6 +42,7 @@ from streambus_broker.security.principal import (
 from streambus_client import Security
 from streambus_client.errors import ClientError
 from streambus_client.inputs import options
+from streambus_client.runtime.paths import exists
 from streambus_client.runtime.terminal import print_lines, write_data
 
 if TYPE_CHECKING:
@@ -96,9 +97,9 @@ def init(
     data_dir, folder, settings = locate(data_dir, config, needed=None)
     staging = folder.parent / _STAGING_FOLDER
     profile_folder = Security.folder_of(profile)
-    if folder.exists() or (profile_folder.exists() and not _is_left_over(profile_folder, staging)):
+    if exists(folder) or (exists(profile_folder) and not _is_left_over(profile_folder, staging)):
         fail(
-            f"{folder if folder.exists() else profile_folder} exists; nothing was changed",
+            f"{folder if exists(folder) else profile_folder} exists; nothing was changed",
             EXIT_EXISTS,
         )
     try:
@@ -223,11 +224,11 @@ def check(
     from streambus_broker.security.local_check import check_data, check_folder, check_password
 
     data_dir, certificates, _ = locate(data_dir, config, needed="ca.crt")
-    folders = [each for each in (certificates, Security.folder_of(profile)) if each.exists()]
+    folders = [each for each in (certificates, Security.folder_of(profile)) if exists(each)]
     if not folders:
         fail(f"{data_dir} has no certificates; `streambus security init` creates them", EXIT_FAILED)
     now = dt.datetime.now(dt.UTC)
-    can_renew = (certificates / "ca.key").exists()
+    can_renew = exists(certificates / "ca.key")
     found = [each for one in folders for each in check_folder(one, now, can_renew=can_renew)]
     found += [*check_data(data_dir), *check_password(Security.folder_of(profile))]
     try:

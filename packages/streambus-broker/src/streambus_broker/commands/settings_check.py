@@ -18,6 +18,7 @@ from streambus_broker.processes.settings import BOUND, addresses, check_count
 from streambus_broker.security.contexts import CredentialsError
 from streambus_broker.security.loader import load_token_verifier, prepare_credentials
 from streambus_broker.telemetry.exporters import find_exporters
+from streambus_client.runtime.paths import is_dir
 
 if TYPE_CHECKING:
     from streambus_broker.config.broker import BrokerConfig
@@ -51,7 +52,7 @@ def check_change(running: BrokerConfig, config: BrokerConfig) -> None:
     directory = Path(os.path.realpath(config.data_dir))
     if directory != Path(os.path.realpath(running.data_dir)):
         nearest = next(filter(os.path.exists, (directory, *directory.parents)))
-        if not (nearest.is_dir() and os.access(nearest, os.W_OK)):
+        if not (is_dir(nearest) and os.access(nearest, os.W_OK)):
             problem, remedy = "is not writable", "name a directory that the broker may write to"
             raise ConfigError([SettingError("data_dir", config.data_dir, problem, remedy)])
     elif config.node_id != running.node_id:

@@ -25,6 +25,7 @@ from streambus_broker.security.join_token import TokenText, ca_fingerprint
 from streambus_broker.security.principal import BROKER, principal_of
 from streambus_client.errors import InputError
 from streambus_client.inputs.text import read_text
+from streambus_client.runtime.paths import exists
 from streambus_protocol import EnrolRequest, EnrolResponse, ErrorCode
 
 if TYPE_CHECKING:
@@ -44,7 +45,7 @@ async def enrol(config: BrokerConfig, logger: Logger) -> None:
         JoinError: The token cannot be read or is refused, or the cluster does not respond.
     """
     folder = Path(config.security or f"{config.data_dir}/security")
-    if not config.token or (folder / "broker.crt").exists():
+    if not config.token or exists(folder / "broker.crt"):
         return
     loop = asyncio.get_running_loop()
     token = _read_token(config)
@@ -131,7 +132,7 @@ def _make_request(folder: Path) -> bytes:
     from streambus_broker.security.authority import make_csr, write_files
 
     with contextlib.suppress(FileNotFoundError):
-        if (folder / _KEY).exists():
+        if exists(folder / _KEY):
             return (folder / _REQUEST).read_bytes()
     pair = make_csr()
     write_files(folder, {_REQUEST: pair.certificate, _KEY: pair.key})

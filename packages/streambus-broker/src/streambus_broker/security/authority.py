@@ -28,6 +28,7 @@ from streambus_broker.security.credentials import COMMITTED_FILE, ISSUED_MARK
 from streambus_broker.security.lifetimes import OWN_CA_PREFIX, REPLACE_CA, ca_remedy, is_own_ca
 from streambus_broker.security.principal import BROKER, Principal
 from streambus_client.inputs.pem import read_pem
+from streambus_client.runtime.paths import exists
 from streambus_client.runtime.system import fsync
 from streambus_protocol import NamedTuple
 from streambus_storage import RealFileSystem
@@ -111,11 +112,11 @@ class Authority:
             OSError: The interrupted write cannot be finished.
         """
         finish_writing(folder)
-        if (folder / CERTIFICATE_FILE).exists() and not (folder / KEY_FILE).exists():
+        if exists(folder / CERTIFICATE_FILE) and not exists(folder / KEY_FILE):
             advice = "run this command where it is, or have your external CA issue the certificates"
             raise AuthorityError(f"{folder} has no {KEY_FILE}; {advice}")
         bridge = folder / BRIDGE_FILE
-        cross_signed = bridge.read_bytes() if bridge.exists() else b""
+        cross_signed = bridge.read_bytes() if exists(bridge) else b""
         return read_authority(folder / CERTIFICATE_FILE, folder / KEY_FILE, cross_signed)
 
     def without_trust_in_chain(self) -> Authority:
@@ -326,7 +327,7 @@ def _inherit_access(descriptor: int, replaced: Path) -> None:
     """
     if not hasattr(os, "fchown"):  # on Windows, a file inherits its folder's permissions
         return
-    is_replacing = replaced.exists()
+    is_replacing = exists(replaced)
     with suppress(OSError):  # the folder is new, or this user may not change the file's owner
         old = (replaced if is_replacing else replaced.with_name(CERTIFICATE_FILE)).stat()
         os.fchown(descriptor, old.st_uid, old.st_gid)

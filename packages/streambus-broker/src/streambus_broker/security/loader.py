@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 
 from streambus_broker.config.loader import find_security
 from streambus_broker.errors import BrokerError
+from streambus_client.runtime.paths import exists
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -99,7 +100,7 @@ def _renew(name: str) -> bool:
     from pathlib import Path
 
     folder = Path(name)
-    if not (folder / "ca.key").exists():
+    if not exists(folder / "ca.key"):
         return False
     from streambus_broker.security.authority import Authority
     from streambus_broker.security.renewal import renew_folder

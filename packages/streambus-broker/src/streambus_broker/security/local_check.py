@@ -30,6 +30,7 @@ from streambus_broker.security.lifetimes import (
 from streambus_broker.security.renewal import STEMS
 from streambus_client.errors import InputError
 from streambus_client.inputs.pem import read_pem
+from streambus_client.runtime.paths import exists
 from streambus_protocol import NamedTuple
 
 if TYPE_CHECKING:
@@ -86,7 +87,7 @@ def check_folder(
                 shown, problem = each, f"{warning}: {remedy}"
         expiry = dt.datetime.fromtimestamp(shown.end_s, dt.UTC).date().isoformat()
         yield CheckResult(shown.name or "nobody", expiry, str(path), problem)
-        if path.name == CERTIFICATE_FILE and path.with_name(KEY_FILE).exists():
+        if path.name == CERTIFICATE_FILE and exists(path.with_name(KEY_FILE)):
             excess = excess_trust(_issuers_in_use(path.parent, ("broker",)), listed)
             if excess:
                 yield CheckResult("trusted CAs", "", str(path), excess)
@@ -97,7 +98,7 @@ def check_data(data_dir: Path) -> Iterator[CheckResult]:
     folders = {"data": "records", "meta": "metadata", "audit": "audit log", FOLDER: "processes"}
     for name, what in folders.items():
         folder = data_dir / name
-        if folder.exists():
+        if exists(folder):
             yield CheckResult(what, "", str(folder), _permission_problem(folder, data_dir))
 
 
@@ -116,7 +117,7 @@ def check_store(purpose: str, folder: Path) -> Iterator[CheckResult]:
 def check_password(profile: Path) -> Iterator[CheckResult]:
     """Check that others cannot read the password of a client profile, if it has one."""
     path = profile / "password"
-    if path.exists():
+    if exists(path):
         yield CheckResult("password", "", str(path), _permission_problem(path, profile))
 
 

@@ -15,6 +15,7 @@ from streambus_broker.security.authority import CERTIFICATE_FILE, AuthorityError
 from streambus_broker.security.principal import Principal, parse_uri
 from streambus_client.errors import InputError
 from streambus_client.inputs.pem import read_pem
+from streambus_client.runtime.paths import exists
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -62,7 +63,7 @@ def renew_folder(authority: Authority, folder: Path, *, is_new: bool = False) ->
     files = authority.files() if is_new else {}
     for stem in STEMS:
         path = folder / f"{stem}.crt"
-        if not path.exists():
+        if not exists(path):
             continue
         owner, hosts = owner_of(read_pem(path))
         if owner.domain != authority.domain:
@@ -78,7 +79,7 @@ def renew_folder(authority: Authority, folder: Path, *, is_new: bool = False) ->
 
 def client_warning(authority: Authority, profile: Path) -> str:
     """Say if profiles like this one will fail although the brokers have a newer CA; else empty."""
-    if not (profile / "client.crt").exists():  # `renew_folder` leaves it alone
+    if not exists(profile / "client.crt"):  # `renew_folder` leaves it alone
         return ""
     try:
         anchors = x509.load_pem_x509_certificates(read_pem(profile / CERTIFICATE_FILE))
@@ -96,7 +97,7 @@ def client_warning(authority: Authority, profile: Path) -> str:
 
 def _trusted_in(folder: Path, authority: Authority) -> bytes:
     """The new ``ca.crt`` of a broker's folder or of a client profile."""
-    if (folder / "broker.crt").exists():
+    if exists(folder / "broker.crt"):
         return authority.trusted
     try:
         former = read_pem(folder / CERTIFICATE_FILE)

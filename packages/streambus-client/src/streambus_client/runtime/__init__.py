@@ -8,6 +8,7 @@ Its modules are internal, and may change in any release:
 - ``denials``: the difference between a missing permission and a refused login.
 - ``logins``: when a login counts as a first login.
 - ``metrics``: Prometheus' text format.
+- ``paths``: tests of a path that do not hide an error.
 - ``probes``: the HTTP server for a supervisor's health and metrics.
 - ``progress``: a group's lag and its cause.
 - ``resources``: the usable CPUs and memory.
@@ -15,6 +16,7 @@ Its modules are internal, and may change in any release:
 - ``schema_caches``: the caches that test fixtures clear.
 - ``system``: everything that differs between Linux, macOS and Windows.
 - ``terminal``: the tables, lines and messages that commands print.
+- ``tls``: the certificates that are accepted from other systems' servers.
 - ``topic_settings``: the settings of many topics, in one request.
 
 This package imports none of them, to keep start-up short.

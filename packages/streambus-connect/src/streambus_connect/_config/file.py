@@ -13,6 +13,7 @@ from streambus_client.errors import InputError
 from streambus_client.inputs.documents import parse_toml
 from streambus_client.inputs.paths import expand_path
 from streambus_client.inputs.text import read_text
+from streambus_client.runtime.paths import is_file
 from streambus_connect.errors import ConfigError
 
 if TYPE_CHECKING:
@@ -39,7 +40,7 @@ class Section:
         contents, text = {}, json.dumps(self.table, ensure_ascii=False, default=str)
         for name in re.findall(r"\$\{file:([^}]*)\}", text):
             with suppress(OSError, RuntimeError):  # loading the connector reports it
-                if (path := self.folder / Path(name).expanduser()).is_file():
+                if is_file(path := self.folder / Path(name).expanduser()):
                     contents[name] = path.read_bytes()
         return contents
 
@@ -64,7 +65,7 @@ def read_sections(path: str | Path, names: Sequence[str] = ()) -> list[Section]:
     except (OSError, InputError) as error:
         raise ConfigError("the configuration", f"cannot be read: {error}") from error
     file = Path(expand_path(path)).absolute()
-    folder = str(file.parent if file.is_file() else Path.cwd())
+    folder = str(file.parent if is_file(file) else Path.cwd())
     sections: dict[str, Section] = {}
     for heading, tables in document.items():
         if heading not in _KINDS or not isinstance(tables, dict):

@@ -10,6 +10,7 @@ import json
 from typing import TYPE_CHECKING, Any
 from urllib.parse import unquote
 
+from streambus_client.runtime.paths import exists
 from streambus_connect._config.options import TASKS_MAX
 from streambus_connect._lake.store import sync
 from streambus_connect.errors import FatalError
@@ -21,9 +22,9 @@ _LOG, _POINTER = "_delta_log", "_last_checkpoint"
 
 
 def _damage_error(root: Path, path: Path, version: int) -> FatalError:
-    log, problem = root / _LOG, "truncated" if path.exists() else "missing"
+    log, problem = root / _LOG, "truncated" if exists(path) else "missing"
     remedy = f"remove version {version} and later ones from {log}"
-    if (log / _POINTER).exists():
+    if exists(log / _POINTER):
         remedy += f", and {_POINTER}"
     return FatalError(f"{path} is {problem}", remedy=f"to write it again, {remedy}")
 
@@ -62,14 +63,14 @@ def sync_commits(root: Path, versions: range) -> None:
             if removed := action.get("remove"):  # VACUUM may have deleted it
                 missing.pop(root / unquote(removed["path"]), None)
             elif added := action.get("add") or action.get("cdc"):
-                if (path := root / unquote(added["path"])).exists():
+                if exists(path := root / unquote(added["path"])):
                     if path.stat().st_size < added["size"]:
                         raise _damage_error(root, path, version)
                     paths += [path, *(each for each in path.parents if each.is_relative_to(root))]
                 elif "add" in action and ":/" not in added["path"]:
                     missing[path] = version
         paths += [log / f"{version:020}.json", log / f"{version:020}.checkpoint.parquet"]
-        sync(*(each for each in dict.fromkeys(paths) if each.exists()))
-    if missing and not (log / f"{versions.stop:020}.json").exists():  # which may remove the file
+        sync(*(each for each in dict.fromkeys(paths) if exists(each)))
+    if missing and not exists(log / f"{versions.stop:020}.json"):  # which may remove the file
         raise _damage_error(root, *next(iter(missing.items())))
-    sync(*(each for each in (log / _POINTER, log, root) if each.exists()))
+    sync(*(each for each in (log / _POINTER, log, root) if exists(each)))

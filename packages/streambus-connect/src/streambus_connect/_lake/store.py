@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from streambus_client.errors import InputError
 from streambus_client.inputs.quantities import parse_duration_ms
+from streambus_client.runtime.paths import exists, is_dir
 from streambus_client.runtime.system import fsync
 from streambus_client.stores.bucket import BucketStore
 from streambus_client.stores.failures import parse_failure
@@ -54,7 +55,7 @@ def sync(*paths: Path) -> None:
 
 
 def _make_folder(path: Path) -> None:
-    if not path.is_dir():
+    if not is_dir(path):
         _make_folder(path.parent)
         path.mkdir(exist_ok=True)
         sync(path.parent)
@@ -74,8 +75,8 @@ class Folder:
 
     def check(self) -> None:
         """Raise `OutageError` if the store is unusable. It writes nothing."""
-        nearest = next(each for each in (self.root, *self.root.parents) if each.exists())
-        if not (nearest.is_dir() and os.access(nearest, os.W_OK | os.X_OK)):
+        nearest = next(each for each in (self.root, *self.root.parents) if exists(each))
+        if not (is_dir(nearest) and os.access(nearest, os.W_OK | os.X_OK)):
             raise OutageError(f"{nearest} is not a writable folder")
 
     def prepare(self) -> None:

@@ -11,6 +11,7 @@ from typing import Annotated
 import typer
 
 from streambus_client._cli._runner import print_message
+from streambus_client.runtime.paths import exists
 from streambus_client.runtime.terminal import write_data
 
 _BASH = r"""# Tab completion of streambus for bash
@@ -111,7 +112,7 @@ def _login_shell() -> Shell:
 def _add_source_line(rc: Path, script: Path) -> None:
     """Add a line that loads the script to a shell's start-up file, unless it is already there."""
     line = f'source "{script}"\n'
-    present = rc.read_text(encoding="utf-8", errors="replace") if rc.exists() else ""
+    present = rc.read_text(encoding="utf-8", errors="replace") if exists(rc) else ""
     if line in present:
         return
     with rc.open("a", encoding="utf-8") as file:

@@ -30,6 +30,7 @@ from streambus_client.inputs import options
 from streambus_client.inputs.paths import check_readable, read_bytes, read_chunks, source_name
 from streambus_client.inputs.text import detect_encoding, to_utf8, with_lf
 from streambus_client.runtime.denials import suppress_denial
+from streambus_client.runtime.paths import is_file
 from streambus_protocol import HAS_ACCELERATOR
 
 if TYPE_CHECKING:
@@ -171,7 +172,7 @@ def _read_settings(path: Path) -> str:
 def _read_tail(path: Path) -> str:
     """Read the last complete lines of a log."""
     end = bytearray()
-    is_truncated = path.is_file() and path.stat().st_size > LOG_BYTES_MAX
+    is_truncated = is_file(path) and path.stat().st_size > LOG_BYTES_MAX
     if is_truncated:
         with path.open("rb") as file:
             encoding, _ = detect_encoding(file.read(4))

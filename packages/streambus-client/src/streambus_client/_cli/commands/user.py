@@ -25,6 +25,7 @@ from streambus_client.inputs import options
 from streambus_client.inputs.options import require_terminal
 from streambus_client.inputs.pem import read_pem
 from streambus_client.inputs.text import read_secret
+from streambus_client.runtime.paths import exists
 from streambus_client.runtime.terminal import print_lines, write_data
 
 _TIMEOUT_S = 30.0
@@ -131,7 +132,7 @@ def _folder(user: str, name: str) -> Path | None:
     if not name:
         return None
     folder = Security.folder_of(name)
-    if folder.exists() and (not (folder / USER).exists() or read_secret(folder / USER) != user):
+    if exists(folder) and (not exists(folder / USER) or read_secret(folder / USER) != user):
         raise typer.BadParameter(
             f"{folder} exists, and is not {user}'s profile", param_hint="--profile"
         )

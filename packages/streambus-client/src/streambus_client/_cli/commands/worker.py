@@ -22,6 +22,7 @@ from streambus_client._worker.sources import Sources
 from streambus_client._worker.watcher import Watcher
 from streambus_client.errors import ClientError
 from streambus_client.inputs import options
+from streambus_client.runtime.paths import is_dir
 from streambus_client.runtime.resources import core_count, cpu_quota
 from streambus_client.runtime.system import can_measure_memory
 from streambus_client.runtime.terminal import print_lines
@@ -226,7 +227,7 @@ def _watcher(folders: list[Path], *, reload: bool) -> Watcher | None:
     if folders and not reload:
         raise typer.BadParameter("--reload-dir requires --reload")
     for each in folders:
-        if not each.is_dir():
+        if not is_dir(each):
             raise typer.BadParameter(f"{each} is not a folder", param_hint="--reload-dir")
     return Watcher(folders or [Path.cwd()]) if reload else None
 
