@@ -48,12 +48,12 @@ def files_of(folder):
     return {path: path.read_bytes() for path in folder.rglob("*") if path.is_file()}
 
 
-def installed(commit, folder, *more, extras=""):
+def installed(commit, folder, *more, **options):
     """Install the packages of a commit into a new environment, and return its interpreter.
 
     The commit's files stay in ``folder / "source"``.
     """
-    return installed_from(_source_of(commit, folder), folder, *more, extras=extras)
+    return installed_from(_source_of(commit, folder), folder, *more, **options)
 
 
 def _source_of(commit, folder):
@@ -86,13 +86,13 @@ def installed_beside(commit, members, folder):
     return python
 
 
-def installed_from(source, folder, *more, extras=""):
+def installed_from(source, folder, *more, extras="", interpreter=sys.executable):
     """Install the packages of a source tree from their wheels, the broker with ``extras``."""
     wheels, python = folder / "wheels", folder / "venv" / "bin" / "python"
     for package in sorted((source / "packages").iterdir()):
         run(sys.executable, "-m", "hatchling", "build", "-t", "wheel", "-d", wheels, cwd=package)
     wanted = [f"{each}{extras * ('broker' in each.name)}" for each in wheels.iterdir()]
-    run(*UV, "venv", "--quiet", "--python", sys.executable, folder / "venv", cwd=folder)
+    run(*UV, "venv", "--quiet", "--python", interpreter, folder / "venv", cwd=folder)
     run(*UV, "pip", "install", "--quiet", "--python", python, *wanted, *more, cwd=folder)
     return python
 

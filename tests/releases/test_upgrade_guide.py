@@ -4,9 +4,11 @@ import json
 import os
 import re
 import subprocess
+import sys
 
 import pytest
 
+from streambus_broker import __version__
 from streambus_broker.demo.cluster import local_addresses
 from tests.releases import samples
 from tests.releases.archive import ROOT, UV, files_of, installed, run
@@ -27,6 +29,29 @@ def modules(environment):
     return {path: x for path, x in files_of(environment / "lib").items() if path.suffix == ".py"}
 
 
+def shell_for(brokers):
+    """Return a function that runs a block of the guide on the brokers' environment."""
+    scripts = brokers.python.parent
+    variables = {name: x for name, x in os.environ.items() if not name.startswith("PYTHON")} | {
+        "PATH": f"{scripts}:{os.environ['PATH']}",
+        "STREAMBUS_BROKERS": brokers.address,
+        "TMPDIR": str(brokers.folder),
+        "PIP_COMPILE": "false",
+    }
+    head = run("git", "rev-parse", "HEAD", cwd=ROOT).strip()
+
+    def shell(script, commit=head, succeeds=True):
+        script = script.replace("/opt/streambus", str(scripts.parent))
+        script = script.replace("URL@COMMIT", f"file://localhost{ROOT}@{commit}")
+        done = subprocess.run(
+            script, shell=True, cwd=brokers.folder, env=variables, capture_output=True, text=True
+        )
+        assert (done.returncode == 0) == succeeds, f"{script}\n{done.stdout}{done.stderr}"
+        return done.stdout
+
+    return shell
+
+
 @full_only  # mostly pip's work; test_mixed_releases.py upgrades and rolls back in CI
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize(("release", "is_bundle"), [("12d05ce1", False), ("ef0dfa7e", True)])
@@ -38,21 +63,7 @@ def test_upgrade_and_rollback(release, is_bundle, tmp_path):
         run(*UV, "pip", "install", "--python", python, "./source", cwd=tmp_path)
     head, before = run("git", "rev-parse", "HEAD", cwd=ROOT).strip(), modules(environment)
     brokers, sent = samples.Brokers(tmp_path, local_addresses(3), python=python), []
-    variables = {name: x for name, x in os.environ.items() if not name.startswith("PYTHON")} | {
-        "PATH": f"{python.parent}:{os.environ['PATH']}",
-        "STREAMBUS_BROKERS": brokers.address,
-        "TMPDIR": str(tmp_path),
-        "PIP_COMPILE": "false",
-    }
-
-    def shell(script, commit=head, succeeds=True):
-        script = script.replace("/opt/streambus", str(environment))
-        script = script.replace("URL@COMMIT", f"file://localhost{ROOT}@{commit}")
-        done = subprocess.run(
-            script, shell=True, cwd=tmp_path, env=variables, capture_output=True, text=True
-        )
-        assert (done.returncode == 0) == succeeds, f"{script}\n{done.stdout}{done.stderr}"
-        return done.stdout
+    shell = shell_for(brokers)
 
     def follow(heading):
         output = "".join(map(shell, blocks(heading)))
@@ -91,3 +102,48 @@ def test_upgrade_and_rollback(release, is_bundle, tmp_path):
             for heading in ("Keep the former release", "Install", "Restart", "Finalize"):
                 follow(heading)
             assert "nothing to do" in shell("streambus cluster upgrade -o json")
+
+
+def older_python():
+    command = [*UV, "python", "find", "--system", "--no-project", ">=3.11,<3.14"]
+    found = subprocess.run(command, capture_output=True, text=True)
+    if found.returncode:
+        pytest.skip("needs Python 3.11, 3.12 or 3.13 on PATH")
+    return found.stdout.strip()
+
+
+@full_only
+@pytest.mark.timeout(900)
+def test_upgrade_and_rollback_from_an_older_python(tmp_path):
+    """The brokers share one environment, so they stand for one host."""
+    python = installed("53f7d7d3", tmp_path, "pip", interpreter=older_python())
+    brokers = samples.Brokers(tmp_path, local_addresses(3), python=python)
+    shell = shell_for(brokers)
+    before = modules(tmp_path / "venv")
+    build, replace = (
+        each.replace("python3.14", os.path.realpath(sys.executable))
+        for each in blocks("From earlier releases")
+    )
+
+    def start_and_write(value):
+        with brokers.start().producer() as producer:
+            producer.send("steps", value)
+        with brokers.admin() as admin:
+            return {each.release for each in admin.health()}
+
+    with brokers:
+        with brokers.start().admin() as admin:
+            admin.create_topic("steps", partitions=1, replication_factor=3)
+        shell(*blocks("Keep the former release"))
+        shell(blocks("Install")[0], succeeds=False)
+        assert modules(tmp_path / "venv") == before
+
+        kept = shell(build + 'echo "new=$new"').splitlines()[-1]
+        brokers.end("stop")
+        shell(f"{kept}\n{replace}")
+        assert start_and_write(b"upgraded") == {__version__}
+
+        brokers.end("stop")
+        shell(blocks("Roll back")[0])
+        assert start_and_write(b"rolled back") == {"0.10.0"}
+        assert shell("streambus consume steps --exit").splitlines() == ["upgraded", "rolled back"]
