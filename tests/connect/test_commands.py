@@ -114,7 +114,8 @@ def test_task_outside_its_group_counts_until_its_report_is_old(pipeline, sink, a
     report["time_ms"] = int(time.time() - age_s) * 1000
     pipeline.produce("_connect.status", [json.dumps(report).encode()], [b"k"])
     assert {state, "a?[2Jb"} <= set(connect(pipeline, "status", sink).split())
-    connect(pipeline, "reset", sink, "out", "--to=latest", "-y", code=code)
+    output = connect(pipeline, "reset", sink, "out", "--to=latest", "-y", code=code)
+    assert ("wait 30 s if it was killed" in output) == bool(code)
 
 
 @pytest.mark.parametrize(

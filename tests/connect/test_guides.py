@@ -184,6 +184,12 @@ def test_pgbench_reaches_a_database_and_delta_through_faults(tmp_path, monkeypat
             lake = delta_rows(f"lake/shop.public.pgbench_{table}", f"select * from t {order}")
             return query(copy, statement) == rows and comparable(lake) == comparable(rows)
 
+        def has_ended():
+            """A task that was killed while it retried keeps that state until its report expires."""
+            command = "streambus connect status connect.toml shop -o json"
+            statuses = json.loads(subprocess.check_output(command.split()))
+            return all(each["state"] in ("stopped", "lost") for each in statuses)
+
         shell(create)
         if not IS_DRILL:
             query(shop, "delete from pgbench_accounts where aid > 5000 returning aid")
@@ -216,6 +222,7 @@ def test_pgbench_reaches_a_database_and_delta_through_faults(tmp_path, monkeypat
             wait_until(lambda table=table: is_equal(table), table, pause_s=3)
         assert query(copy, "select distinct note from pgbench_tellers") == [{"note": "new"}]
         assert [each.stop() for each in running] == [0] * len(running)
+        wait_until(has_ended, timeout_s=60, pause_s=1)
         shell(remove)
         assert not query(shop, "select from pg_replication_slots")
 

@@ -25,6 +25,7 @@ from streambus_connect._runtime.checkpoints import Checkpoints, checkpoint_topic
 from streambus_connect._runtime.coverage import Coverage
 from streambus_connect._runtime.progress import group_offsets, input_topics, require_visible_inputs
 from streambus_connect._runtime.sharing import denial
+from streambus_connect._runtime.status import LOST_AFTER_S
 from streambus_connect.errors import ConfigError, ConnectError, FatalError, OutageError
 
 if TYPE_CHECKING:
@@ -55,7 +56,8 @@ def _require_stopped(session: Session) -> set[str]:
     for each in statuses:
         if each.state not in ("stopped", "failed", "lost"):
             where = each.owner or "an unknown host"
-            raise FatalError(f"{each.name} is {each.state} on {where}", remedy="stop it first")
+            remedy = f"stop it first, or wait {LOST_AFTER_S} s if it was killed"
+            raise FatalError(f"{each.name} is {each.state} on {where}", remedy=remedy)
     return {each.owner for each in statuses if each.state == "failed"}
 
 
