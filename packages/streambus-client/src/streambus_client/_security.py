@@ -119,7 +119,8 @@ class Security:
                 Empty means STREAMBUS_PROFILE, or ``default`` if that variable is not set.
 
         Raises:
-            InvalidArgumentError: There is no such profile, or it cannot be read.
+            InvalidArgumentError: There is no such profile, or a file in it cannot be read.
+            OSError: The folder cannot be examined, as without permission.
         """
         name = name or os.environ.get(PROFILE_VARIABLE, "") or DEFAULT_PROFILE
         folder = cls.folder_of(name)
