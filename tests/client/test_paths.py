@@ -26,19 +26,25 @@ import os, sys
 from pathlib import Path
 from streambus_broker.security.local_check import check_data
 from streambus_client import Security
+from streambus_connect._lake.store import Folder
+from streambus_connect.errors import OutageError
 
 if os.geteuid() == 0:
     os.seteuid(65534)
-for call in (Security.chosen, lambda: list(check_data(Path(sys.argv[1])))):
+for call in (Security.chosen, Security.from_profile, lambda: list(check_data(Path(sys.argv[1])))):
     try:
         print(call())
     except PermissionError:
         print("denied")
+try:
+    Folder(Path(sys.argv[1], "lake")).check()
+except OutageError:
+    print("outage")
 """
 
 
 @pytest.mark.skipif(sys.platform == "win32", reason="chmod cannot close a folder there")
-def test_a_closed_folder_neither_turns_tls_off_nor_passes_the_security_check(tmp_path):
+def test_a_closed_folder_is_never_silently_taken_for_a_missing_one(tmp_path):
     closed = tmp_path / "closed"
     closed.mkdir(mode=0)
     variables = {name: x for name, x in os.environ.items() if not name.startswith("STREAMBUS_")}
@@ -46,7 +52,10 @@ def test_a_closed_folder_neither_turns_tls_off_nor_passes_the_security_check(tmp
     command = [sys.executable, "-c", WITHOUT_PERMISSION, closed]
     done = subprocess.run(command, env=variables, capture_output=True, text=True, timeout=100)
     closed.rmdir()
-    assert (done.stdout, done.stderr) == ("denied\ndenied\n", "")
+    assert done.stdout.split() == ["None", "denied", "denied", "outage"]
+    [warning] = done.stderr.splitlines()
+    assert "TLS is off" in warning
+    assert str(closed) in warning
 
 
 def test_no_source_uses_the_method_of_pathlib_that_hides_errors():

@@ -142,6 +142,7 @@ class Security:
         """The profile that commands use: STREAMBUS_PROFILE, or ``default`` if it exists.
 
         Return None (no TLS) if the name is ``off``, or if none is named and ``default`` is missing.
+        If its folder cannot be examined, log a warning and return None.
 
         Raises:
             InvalidArgumentError: The named profile does not exist.
@@ -151,6 +152,14 @@ class Security:
             if name == _OFF or (not name and not is_dir(cls.folder_of(DEFAULT_PROFILE))):
                 return None
         except InvalidArgumentError:  # a user without a home has no default profile
+            return None
+        except OSError as error:  # as for a service that has changed its user, but not HOME
+            logging.getLogger("streambus_client").warning(
+                "cannot look for the default profile, so TLS is off: %s; set %s to a profile or %s",
+                error,
+                PROFILE_VARIABLE,
+                _OFF,
+            )
             return None
         return cls.from_profile(name)
 

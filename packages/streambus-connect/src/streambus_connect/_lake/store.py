@@ -75,7 +75,10 @@ class Folder:
 
     def check(self) -> None:
         """Raise `OutageError` if the store is unusable. It writes nothing."""
-        nearest = next(each for each in (self.root, *self.root.parents) if exists(each))
+        try:
+            nearest = next(each for each in (self.root, *self.root.parents) if exists(each))
+        except OSError as error:
+            raise OutageError(f"cannot examine {self.root}: {error.strerror}") from error
         if not (is_dir(nearest) and os.access(nearest, os.W_OK | os.X_OK)):
             raise OutageError(f"{nearest} is not a writable folder")
 
