@@ -154,9 +154,10 @@ class Security:
         except InvalidArgumentError:  # a user without a home has no default profile
             return None
         except OSError as error:  # as for a service that has changed its user, but not HOME
-            logging.getLogger("streambus_client").warning(
+            log_later(
+                logging.WARNING,
                 "cannot look for the default profile, so TLS is off: %s; set %s to a profile or %s",
-                error,
+                str(error),
                 PROFILE_VARIABLE,
                 _OFF,
             )
