@@ -92,7 +92,12 @@ def fetch_waiting_for_its_turn(site, topic):
         assert client.call(p.HealthRequest()).live
         [wait] = node.waits.by_partition[node.logs[topic, 0].partition_id]
         flow = wait.wake.__self__._call.connection.flow
-        flow.waiting.append(bool)  # later work waits behind it, but the flow is in no queue yet
+
+        async def block_flow():
+            flow.waiting.append(bool)  # later work waits behind it, but the flow is in no queue yet
+
+        # The health request's turn may still run, and its end would queue the flow.
+        asyncio.run_coroutine_threadsafe(block_flow(), node.loop).result()
         try:
             yield
             wait_until(lambda: len(flow.waiting) > 1, "the fetch to wait for its turn")
