@@ -48,6 +48,8 @@ STEPS = {
         "$HATCH" run test-release --applications -n 4 --dist worksteal -m 'not real_time'""",
     # The newest Python skips these tests, because the counts are those of CPython 3.14.
     "ledger": '"$HATCH" run pytest tests/repository/test_bench_ledger.py $JUNIT',
+    # It also skips these, because uWSGI embeds the Python of .python-version.
+    "uwsgi": 'STREAMBUS_TEST_FULL=1 "$HATCH" run pytest tests/web/test_hosts.py -k uwsgi $JUNIT',
     "mutants": '"$HATCH" run mutants all',
     "accelerator": '"$HATCH" run fuzz protocol accelerator',
     "operators": '"$HATCH" run simulate cluster --operators --seeds 500',
