@@ -102,7 +102,11 @@ def test_ctrl_c_from_another_thread_interrupts_every_wait(address):
 
 
 @pytest.mark.skipif(sys.platform == "win32", reason="signals interrupt no wait there")
-@pytest.mark.parametrize(("timeout_s", "step_s"), [(None, threading.TIMEOUT_MAX), (90, 90)])
+@pytest.mark.parametrize(
+    ("timeout_s", "step_s"),
+    [(None, threading.TIMEOUT_MAX), (90, 90)],
+    ids=["unlimited", "limited"],  # the gate matches the cases of different systems by name
+)
 def test_wait_is_one_call_where_signals_interrupt_it(timeout_s, step_s):
     steps = []
     assert system.wait_in_steps(lambda each: steps.append(each) or True, timeout_s)
