@@ -11,6 +11,7 @@ from streambus_broker import EmbeddedBroker
 from streambus_client import Admin, Consumer, Producer
 from streambus_client._cli.commands.top import Screen, render
 from tests.support.command_line import streambus
+from tests.support.waiting import wait_until
 
 
 def test_writes_appear_in_topic_and_broker_rows() -> None:
@@ -24,8 +25,11 @@ def test_writes_appear_in_topic_and_broker_rows() -> None:
                 while not enough.wait(0.002):
                     producer.send("busy", b"v")
 
+        with Producer(running.address) as producer:
+            producer.send("busy", b"first")
         with Consumer(running.address, "busy", group="slow", start="earliest") as consumer:
-            consumer.poll(timeout=0.1)
+            wait_until(lambda: consumer.poll(timeout=0.1))
+            consumer.commit()
         writer = threading.Thread(target=write)
         writer.start()
         try:
