@@ -136,8 +136,8 @@ def avro_payloads(admin, random, schema_count):
     for number in range(schema_count):
         schema = samples.schema(kind="record" if number % 4 else None)
         frame = register(admin, f"avro{number}", schema)
-        # A damaged count can declare a million nulls, which on a busy machine take the registry's
-        # worker longer than its time limit. `extreme_payloads` has such arrays.
+        # A damaged count can declare a million nulls. On a busy machine, the client stops waiting
+        # before the registry has decoded them. `extreme_payloads` has a tiny and a huge count.
         has_null_array = '"items": "null"' in json.dumps(schema)
         for _ in range(10):
             valid.append(frame + (data := samples.value(schema)))

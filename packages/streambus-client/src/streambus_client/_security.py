@@ -142,7 +142,7 @@ class Security:
         """The profile that commands use: STREAMBUS_PROFILE, or ``default`` if it exists.
 
         Return None (no TLS) if the name is ``off``, or if none is named and ``default`` is missing.
-        If its folder cannot be examined, log a warning and return None.
+        If none is named and the default's folder cannot be examined, warn and return None.
 
         Raises:
             InvalidArgumentError: The named profile does not exist.
