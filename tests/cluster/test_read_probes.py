@@ -84,4 +84,5 @@ def test_a_restarted_broker_is_unready_until_it_is_in_sync(cluster):
         assert [passes(cluster, each, READY) for each in (1, 2, 3)] == [True, True, False]
         admin.alter_cluster({"replication_throttle_bytes_per_s": None})
         wait_for(cluster, READY, 3)
-        assert len(admin.describe_topic("orders").partitions[0].in_sync) == 3
+        # Its own metadata, because the other brokers may apply the change a moment later.
+        assert 3 in cluster.broker(3).node.state.topics["orders"].partitions[0].in_sync
