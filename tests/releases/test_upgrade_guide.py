@@ -141,6 +141,7 @@ def test_upgrade_and_rollback_from_an_older_python(tmp_path):
         kept = shell(build + 'echo "new=$new"').splitlines()[-1]
         brokers.end("stop")
         shell(f"new=\n{replace}", succeeds=False)  # as in another shell
+        shell(build + replace, commit="no-such-commit", succeeds=False)
         assert modules(tmp_path / "venv") == before
         shell(f"{kept}\n{replace}")
         assert start_and_write(b"upgraded") == {__version__}
