@@ -146,6 +146,7 @@ class Security:
 
         Raises:
             InvalidArgumentError: The named profile does not exist.
+            OSError: The named profile's folder cannot be examined.
         """
         name = os.environ.get(PROFILE_VARIABLE, "")
         try:
