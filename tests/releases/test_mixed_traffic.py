@@ -182,10 +182,11 @@ class Mixed:
 
     def delete_records(self):
         self.starts = [each + 7 for each in self.starts]
-        kafka = AdminClient({"bootstrap.servers": ",".join(self.kafka_addresses), "log_level": 0})
+        settings = {"bootstrap.servers": ",".join(self.kafka_addresses), "log_level": 0}
         wanted = [KafkaPartition(TRIMMED, x, start) for x, start in enumerate(self.starts)]
 
         def delete():
+            kafka = AdminClient(settings)  # librdkafka keeps a cached leader after NOT_LEADER
             with suppress(KafkaException):  # a broker may still name the former leader
                 futures = kafka.delete_records(wanted)
                 return {x.partition: each.result(60).low_watermark for x, each in futures.items()}
