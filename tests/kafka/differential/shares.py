@@ -114,8 +114,14 @@ def delete_offsets(s: Session) -> None:
     s.call("DeleteShareGroupOffsets", group_id=s.rarely(*_groups(s), ""), topics=wanted)
 
 
-def _exchange(s: Session, api: str, epoch: int, *batches: Any, **fields: Any) -> Any:
-    """Send a request of the session; in a fetch, compare only the partitions that have news."""
+def _exchange(
+    s: Session, api: str, epoch: int, *batches: Any, expected: int = 0, **fields: Any
+) -> Any:
+    """Send a request of the session, and record its response.
+
+    A busy broker may deliver separate ranges in separate responses. So a fetch is repeated until
+    it has the ``expected`` number of records, and recorded as one.
+    """
     fields = {
         "group_id": group(s),
         "member_id": MEMBER,
@@ -124,15 +130,26 @@ def _exchange(s: Session, api: str, epoch: int, *batches: Any, **fields: Any) ->
     } | fields
     version = 2 if "is_renew_ack" in fields else s.version(api)
     response = s.send(api, version, **fields)
-    rows = [each for topic in response.responses for each in topic.partitions]
-    if api == "ShareFetch":
-        rows = [
-            each._replace(records=None, acquired_records=_acquired(each))
-            for each in rows
-            if each.error_code or each.acknowledge_error_code or each.acquired_records
-        ]
+    rows = _rows(api, response)
+    while expected and len(acquired := rows[0].acquired_records) < expected:
+        epoch += 1
+        [rest] = _rows(api, s.send(api, version, **fields | {"share_session_epoch": epoch}))
+        assert rest.acquired_records, rest
+        rows[0] = rows[0]._replace(acquired_records=sorted(acquired + rest.acquired_records))
     s.record(api, version, fields, response._replace(responses=tuple(rows)))
     return rows
+
+
+def _rows(api: str, response: Any) -> list[Any]:
+    """The partitions of a response; of a fetch, only those that have news."""
+    rows = [each for topic in response.responses for each in topic.partitions]
+    if api != "ShareFetch":
+        return rows
+    return [
+        each._replace(records=None, acquired_records=_acquired(each))
+        for each in rows
+        if each.error_code or each.acknowledge_error_code or each.acquired_records
+    ]
 
 
 def _acquired(partition: Any) -> list[tuple[int, int]]:
@@ -170,6 +187,6 @@ def consume(s: Session) -> None:
     _exchange(s, "ShareAcknowledge", 2, (first, last, types))
     _exchange(s, "ShareAcknowledge", 3, (first + 1, first + 1, [ACCEPT]))
     s.call("DescribeShareGroupOffsets", groups=[(group(s), [(topics(s)[0], [0])])])
-    [row] = _exchange(s, "ShareFetch", 4, **fetch)
+    [row] = _exchange(s, "ShareFetch", 4, expected=types.count(RELEASE), **fetch)
     _exchange(s, api, -1, *((each, each, [ACCEPT]) for each, _ in row.acquired_records))
     _exchange(s, api, 5)
