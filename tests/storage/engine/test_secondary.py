@@ -134,6 +134,19 @@ def test_secondary_reports_replaced_tree(tmp_path: Path) -> None:
     follower.close()
 
 
+def test_secondary_reports_a_replacement_that_lacks_its_segments(tmp_path: Path) -> None:
+    with LSMTree.open(tmp_path / "tree") as tree:
+        for value in (b"1", b"2", b"3"):
+            tree.put(b"a", value)
+            tree.flush()
+    with LSMTree.open(tmp_path / "tree", read_only=True) as follower:
+        (tmp_path / "tree").rename(tmp_path / "old")
+        LSMTree.open(tmp_path / "tree").close()
+        with pytest.raises(ClosedError, match="another tree"):
+            follower.catch_up()
+        assert dict(follower.scan()) == {b"a": b"3"}
+
+
 def test_corruption_is_reported_and_exposes_no_new_data(tmp_path: Path) -> None:
     options = Options(helper_processes=False)
     with LSMTree.open(tmp_path / "tree", options) as tree:

@@ -172,6 +172,7 @@ class ManifestReader:
         self._file_system = file_system
         self._directory = directory
         self._state = ManifestState()
+        self._applied = b""
         self.place = 0, 0
 
     def read(self) -> ManifestState:
@@ -190,10 +191,11 @@ class ManifestReader:
         if not fs.exists(path):
             raise CorruptionError(path, 0, "the manifest that CURRENT names is missing")
         data = read_file(fs, path)
-        if number == known:
+        if number == known and data.startswith(self._applied):  # another tree may reuse the number
             offset = apply_edits(self._state, data, offset, number, path)
         else:
             self._state, offset = decode_manifest(data, number, path)
+        self._applied = data[:offset]
         self.place = number, offset
         return self._state
 
