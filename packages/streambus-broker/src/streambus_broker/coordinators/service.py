@@ -266,6 +266,8 @@ class CoordinatorService:
                     await time_slice.end_step()
                     if self._replays.get(number) is not replay:
                         break  # this broker has become the leader
+                    if replay.source_log is not log:
+                        break  # the next call starts over
             except (StorageError, ValueError) as error:
                 del self._replays[number]
                 self._log_read_error(number, error)
