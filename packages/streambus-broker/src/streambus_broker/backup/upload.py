@@ -400,6 +400,10 @@ class Uploader:
         log = replica.stored.log
         if replica.leading is None or log.next_offset < stop or offset < log.stored_start_offset:
             return None
+        reported = self._reported.get(log.partition_id)
+        reported_to = reported.forgetting_to if reported else 0
+        if log.compaction.forgetting_to > max(offset, reported_to):
+            return None  # the controller must first learn of the removed tombstones
         return self._node.store.read(log, offset, bytes_max, stop_offset=stop)
 
     # --- testing what was saved ----------------------------------------------------------------
