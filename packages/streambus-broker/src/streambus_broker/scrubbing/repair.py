@@ -341,6 +341,9 @@ class Repairer:
         is_compacting = peer_log.log_start_offset > max(found.log_start_offset, offset)
         if is_compacting or not has_committed_mark(replica.stored.log, peer_log):
             raise NotRepairedError("has not finished compacting that part of its log")
+        log = replica.stored.log
+        if peer_log.forget_to > max(offset, log.compaction.cleaned_to, comparable_from(log)):
+            raise NotRepairedError("has removed tombstones that this replica still needs")
         batches = []
         for header, view in iterate_batches(found.batches):
             check_batch(view)
