@@ -109,8 +109,7 @@ def clean(store: LogStore, log: PartitionLog, *, keeps_formats: bool = True) -> 
         sweep = new_pass(partial(mask_superseded, last=offset_map), forgets=False)
         start = log.local_start_offset
         yield from sweep.run(start, stop)
-        if log.transactions.aborted:  # a replica may forget them now, so serve none of the batches
-            store.tail.invalidate(log.partition_id)
+        store.tail.invalidate(log.partition_id)  # no reader may get a removed record from now on
         position = store.position_at(log, stop)
         known = log.compaction.counted_to(position, log.start_position)
         if start == log.local_start_offset and position == known.clean_position:
