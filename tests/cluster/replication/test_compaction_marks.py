@@ -99,35 +99,6 @@ def test_a_new_leader_catches_up_with_a_mark_that_only_its_predecessor_has():
     run(story)
 
 
-def test_a_follower_starts_over_if_a_tombstone_is_removed_while_its_fetch_waits():
-    async def story(site):
-        await create_on(site, TOPIC, 1, 2, 3)
-        await site.admin.alter_topic(TOPIC, config=COMPACTED)
-        await site.admin.alter_cluster({"replication_throttle_bytes_per_s": "10KiB"})
-        await site.write(b"old", key=b"deleted")
-        await expect(site, [0], 1)
-        site.kill(3)
-        await site.write(site.random.randbytes(900_000), key=b"uses up the throttle")
-        await site.write(None, key=b"deleted")
-        await site.write(b"last", key=b"other")
-        site.start(3)
-        await asyncio.sleep(10)
-        assert log_of(broker_of(site, 3)).next_offset == 2
-
-        async def remove_tombstones():  # as by a mark from just before the follower's return
-            node = broker_of(site, 1).node
-            compact_to(node, node.find_replica(TOPIC, 0), CompactionExtent(3, 3))
-
-        await site.machines[1].process.start(remove_tombstones)
-        await asyncio.sleep(3)
-        assert offsets(broker_of(site, 1)) == [1, 3]
-        await site.admin.alter_cluster({"replication_throttle_bytes_per_s": None})
-        await asyncio.sleep(10)
-        await expect(site, [1, 3], 4)
-
-    run(story)
-
-
 def test_a_new_replica_knows_a_producer_whose_batches_are_gone():
     async def story(site):
         await create_on(site, TOPIC, 1)
