@@ -129,6 +129,12 @@ class Drill:
     def median_s(self):
         return statistics.median(self.measure(1.0)[0])
 
+    def are_consumers_idle(self):
+        """Lag would not show this: a consumer that retention has passed commits nothing more."""
+        before = [each.read.value for each in self.groups.values()]
+        time.sleep(1)
+        return before == [each.read.value for each in self.groups.values()]
+
 
 def overload(drill):
     before = drill.stability()
@@ -176,5 +182,6 @@ def test_overload_does_not_look_like_a_failure(tmp_path):
 
         drill.rates = [0, 0]
         drill.wait(lambda: all(each.is_drained() for each in drill.loads), "the backlog", 120)
+        drill.wait(drill.are_consumers_idle, "the consumers' backlog", 120)
         took_s = drill.wait(lambda: drill.median_s() < 2 * normal_s + 0.002, "normal latency", 10)
         print(f"latency was back near {normal_s * 1000:.1f} ms {took_s:.1f} s after the backlog")
