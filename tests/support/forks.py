@@ -32,19 +32,19 @@ def fork_in_c():
 
 
 def wait_for_idle_threads():
-    """Wait until no other thread of this process runs."""
+    """Wait until no other thread of this process runs, or waits for the disk."""
     process = psutil.Process()
     own_id = threading.get_native_id()
     while True:
         time.sleep(0.02)
         others = [each.id for each in process.threads() if each.id != own_id]
-        if not any(map(_is_running, others)):
+        if not any(map(_is_busy, others)):
             return
 
 
-def _is_running(thread_id):
+def _is_busy(thread_id):
     try:
-        return sys.platform == "linux" and psutil.Process(thread_id).status() == "running"
+        return sys.platform == "linux" and psutil.Process(thread_id).status() != "sleeping"
     except psutil.NoSuchProcess:
         return False
 
