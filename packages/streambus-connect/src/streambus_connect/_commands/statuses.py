@@ -55,7 +55,7 @@ def _read(session: Session, topic: str, names: list[str]) -> list[Status]:
     """A topic's reports about some connectors. Other records are ignored."""
     values: dict[bytes | None, bytes | None] = {}
     with suppress(TopicNotFoundError):
-        for batch in session.cluster.read(retained_offsets(session.admin, topic)):
+        for batch in session.cluster.read_compacted(retained_offsets(session.admin, topic)):
             values.update(zip(batch.keys, batch.values, strict=True))
     reports = []
     for value in values.values():

@@ -67,7 +67,7 @@ def _last_checkpoint(task: Task) -> tuple[Record | None, bytes | None]:
     """Read to the high watermark: the last owner's commit may not have its marker yet."""
     last = extension = None
     topic = checkpoint_topic(task.connector.name)
-    for batch in task.cluster.read(retained_offsets(task.admin, topic)):
+    for batch in task.cluster.read_compacted(retained_offsets(task.admin, topic)):
         for record in batch.records():
             if record.key == _KEY and record.partition == 0:
                 last = record

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
@@ -15,6 +16,8 @@ if TYPE_CHECKING:
 
 _READ_TIMEOUT_S = 90
 """Longer than the default transaction timeout, for which an open transaction can block a read."""
+_CATCH_UP_IDLE_S = 2
+"""Longer than a round trip. It passes in full only if the unread offsets have no record."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,21 +51,59 @@ class Cluster:
 
     def read(self, ranges: dict[TopicPartition, range], **options: Any) -> Iterator[RecordColumns]:
         """Read ranges of offsets: by default their committed records, once transactions end."""
-        ranges = {where: offsets for where, offsets in ranges.items() if offsets}
-        if not ranges:
-            return
+        if ends := _ends(ranges):
+            with self._reader(ranges, **options) as consumer:
+                yield from consumer.batches(_READ_TIMEOUT_S, until=ends)
+
+    def read_compacted(self, ranges: dict[TopicPartition, range]) -> Iterator[RecordColumns]:
+        """Like `read`, but continue to the end that the last fetch reports, to get every key.
+
+        A record after a range can replace one within it, which compaction then removes.
+        """
+        if ends := _ends(ranges):
+            with self._reader(ranges) as consumer:
+                while ends:
+                    yield from consumer.batches(_READ_TIMEOUT_S, until=ends)
+                    yield from _catch_up(consumer)
+                    ends = _unread_ends(consumer)
+
+    @contextmanager
+    def _reader(self, ranges: dict[TopicPartition, range], **options: Any) -> Iterator[Consumer]:
+        """Open a consumer at the starts of the ranges that are not empty."""
+        starts = {where: offsets.start for where, offsets in ranges.items() if offsets}
         with self.consumer(out_of_range="earliest", prefetch_bytes_max=0, **options) as consumer:
-            consumer.assign(ranges)
-            for where, offsets in ranges.items():
-                consumer.seek(*where, offsets.start)
-            ends = {where: offsets.stop for where, offsets in ranges.items()}
-            yield from consumer.batches(_READ_TIMEOUT_S, until=ends)
+            consumer.assign(starts)
+            for where, start in starts.items():
+                consumer.seek(*where, start)
+            yield consumer
 
     def last_records(self, admin: Admin, topic: str) -> list[Record]:
         """The last record of each partition that ends with one, or with its commit marker."""
         ends = {where: offsets[-2:] for where, offsets in retained_offsets(admin, topic).items()}
         last = {each.partition: each for batch in self.read(ends) for each in batch.records()}
         return list(last.values())
+
+
+def _ends(ranges: dict[TopicPartition, range]) -> dict[TopicPartition, int]:
+    return {where: offsets.stop for where, offsets in ranges.items() if offsets}
+
+
+def _unread_ends(consumer: Consumer) -> dict[TopicPartition, int]:
+    """The ends that the last fetches reported, where the consumer has not reached them."""
+    return {
+        TopicPartition(each.topic, each.partition): each.end
+        for each in consumer.health().positions
+        if each.end and each.end > (each.position or 0)
+    }
+
+
+def _catch_up(consumer: Consumer) -> Iterator[RecordColumns]:
+    """Read whole fetches. A read up to an offset drops the rest, so a writer could outrun it."""
+    if _unread_ends(consumer):
+        for batch in consumer.batches(_CATCH_UP_IDLE_S):
+            yield batch
+            if not _unread_ends(consumer):
+                return
 
 
 def retained_offsets(admin: Admin, *topics: str) -> dict[TopicPartition, range]:

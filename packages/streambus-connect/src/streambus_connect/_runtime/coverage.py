@@ -166,7 +166,7 @@ class Coverage:
         task = self._task
         values: dict[bytes | None, bytes | None] = {}
         with suppress_denial(), suppress(TopicNotFoundError):
-            for batch in task.cluster.read(retained_offsets(task.admin, self._topic)):
+            for batch in task.cluster.read_compacted(retained_offsets(task.admin, self._topic)):
                 values.update(zip(batch.keys, batch.values, strict=True))
         for where in partitions:
             if value := values.get(_key(where)):

@@ -138,7 +138,7 @@ def _read(
     task: Task, ranges: dict[TopicPartition, range]
 ) -> Iterator[tuple[tuple[str, bytes | None], Marker | None]]:
     """Each record's topic and key, and its marker. The caller checks that it belongs there."""
-    for batch in task.cluster.read(ranges):
+    for batch in task.cluster.read_compacted(ranges):
         for key, value in zip(batch.keys, batch.values, strict=True):
             marker = None
             with suppress(msgspec.DecodeError, UnicodeError):  # a tombstone, or a newer version

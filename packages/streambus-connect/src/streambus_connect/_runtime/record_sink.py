@@ -66,8 +66,8 @@ def _key(where: TopicPartition) -> bytes:
 
 def begun_partitions(task: Task, partitions: list[TopicPartition]) -> set[TopicPartition]:
     """Select the partitions that the sink's checkpoint topic lists as begun."""
-    batches = task.cluster.read(retained_offsets(task.admin, checkpoint_topic(task.connector.name)))
-    keys = {key for batch in batches for key in batch.keys}
+    ranges = retained_offsets(task.admin, checkpoint_topic(task.connector.name))
+    keys = {key for batch in task.cluster.read_compacted(ranges) for key in batch.keys}
     return {where for where in partitions if _key(where) in keys}
 
 
