@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import json
-from contextlib import aclosing, suppress
+from contextlib import suppress
 from dataclasses import asdict, dataclass
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -21,18 +21,16 @@ from streambus_client.errors import ClientError, TopicExistsError, TopicNotFound
 from streambus_migrate.comparison import Record, records_of
 from streambus_migrate.plan import CHECKPOINT_TOPIC
 from streambus_migrate.switching.concurrency import run_concurrently
-from streambus_migrate.target import read_batches
+from streambus_migrate.target import data_batches
 from streambus_protocol import decode_columns
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
-    from streambus_client import AsyncAdmin, AsyncImporter, AsyncProducer, ImportPosition
-    from streambus_protocol import BatchHeader
+    from streambus_client import AsyncAdmin, AsyncImporter, AsyncProducer, ImportPosition, LogSlice
 
 TOPIC = CHECKPOINT_TOPIC
 _COMMIT_PAUSE_S = 0.02
-_NO_STOP = 2**63 - 1
 _LOG = TopicPartition(TOPIC, 0)
 
 
@@ -110,6 +108,7 @@ class Checkpoints:
         self._producer = producer
         self._entries: dict[str, dict[str, Entry]] = {}
         self._read_to = 0
+        self._fetched_end = 0  # the log's end, as the last fetch reported it
         self._reading = asyncio.Lock()
         self._topic_id: bytes | None = None
         self._begun_count = 0  # of refreshes
@@ -127,21 +126,27 @@ class Checkpoints:
         begun_count = self._begun_count
         await asyncio.sleep(0)  # lets the other callers of this turn arrive
         async with self._reading:
-            is_read = self._last_complete > begun_count if end is None else end <= self._read_to
+            is_read = self._last_complete > begun_count if end is None else self._has_read(end)
             if is_read:
                 return
             self._begun_count += 1
             log = await self._find_log(prefetch=expects_records or end is not None)
             log_end = log.next_offset if log else 0
-            while self._read_to < min(log_end, end or log_end):
-                async for batches, reached in read_batches(
-                    self._importer, _LOG, self._read_to, log_end
-                ):
-                    self._apply_batches(batches, reached)
-                if self._read_to < min(log_end, end or log_end):
+            while not self._has_read(min(log_end, end or log_end)):
+                fetched = await self._importer.read(_LOG, self._read_to)
+                has_advanced = fetched.next_offset > self._read_to
+                self._apply_slice(fetched)
+                if not has_advanced:
                     await asyncio.sleep(_COMMIT_PAUSE_S)
             if self._read_to >= log_end:
                 self._last_complete = self._begun_count
+
+    def _has_read(self, end: int) -> bool:
+        """A read must also reach the end that its last fetch reported.
+
+        A record after ``end`` can replace one before it, which compaction then removes.
+        """
+        return self._read_to >= max(end, self._fetched_end)
 
     async def _find_log(self, *, prefetch: bool) -> ImportPosition | None:
         """Return the log's position, and forget the entries of a topic that was deleted."""
@@ -150,10 +155,8 @@ class Checkpoints:
 
         async def fetch() -> None:
             nonlocal fetched
-            reading = read_batches(self._importer, _LOG, self._read_to, _NO_STOP)
             with suppress(ClientError):  # the next read meets a lasting error again
-                async with aclosing(reading):
-                    fetched = await anext(reading, None)
+                fetched = await self._importer.read(_LOG, self._read_to)
 
         async def locate() -> None:
             nonlocal log
@@ -163,17 +166,19 @@ class Checkpoints:
         await (run_concurrently(fetch(), locate()) if prefetch and self._topic_id else locate())
         if (topic_id := log.topic_id if log else None) != self._topic_id:
             self._topic_id, self._entries, self._read_to = topic_id, {}, 0
+            self._fetched_end = 0
         elif fetched:
-            self._apply_batches(*fetched)
+            self._apply_slice(fetched)
         if log:
             self._read_to = max(self._read_to, log.log_start_offset)
         return log
 
-    def _apply_batches(self, batches: list[tuple[BatchHeader, memoryview]], reached: int) -> None:
-        for _, batch in batches:
+    def _apply_slice(self, fetched: LogSlice) -> None:
+        for _, batch in data_batches(fetched.batches, fetched.next_offset):
             for record in records_of(decode_columns(batch)):
                 self._apply(record)
-        self._read_to = reached
+        self._read_to = max(self._read_to, fetched.next_offset)
+        self._fetched_end = fetched.end_offset
 
     def _apply(self, record: Record) -> None:
         name, _, member = (record.key or b"").decode(errors="replace").partition("#")

@@ -109,13 +109,22 @@ async def read_batches(
         found = await importer.read(tp, start, bytes_max=bytes_max)
         if found.next_offset <= start:
             return
-        batches = []
-        for header, batch in iterate_batches(found.batches):
-            if header.base_offset < stop and not header.flags & BatchFlags.CONTROL:
-                check_batch(batch)
-                batches.append((header, batch))
         start = min(stop, found.next_offset)
-        yield batches, start
+        yield data_batches(found.batches, stop), start
+
+
+def data_batches(batches: bytes, stop: int) -> list[tuple[BatchHeader, memoryview]]:
+    """Return the batches of records that begin before an offset.
+
+    Raises:
+        BatchError: A batch is corrupt.
+    """
+    found = []
+    for header, batch in iterate_batches(batches):
+        if header.base_offset < stop and not header.flags & BatchFlags.CONTROL:
+            check_batch(batch)
+            found.append((header, batch))
+    return found
 
 
 async def find_importing(
