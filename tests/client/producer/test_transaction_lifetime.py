@@ -5,12 +5,20 @@ from __future__ import annotations
 import asyncio
 import subprocess
 import sys
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import anyio
 import pytest
 
-from streambus_client import Admin, AsyncConsumer, AsyncProducer, Consumer, Producer
+from streambus_client import (
+    Admin,
+    AsyncConsumer,
+    AsyncProducer,
+    Consumer,
+    Producer,
+    Transaction,
+    _forks,
+)
 from streambus_client.errors import (
     ClientError,
     InvalidArgumentError,
@@ -21,12 +29,13 @@ from streambus_client.errors import (
 from tests.client.blocking.test_interruptions import steps
 from tests.client.both import ClientFactory, maybe_await, run_on
 from tests.client.group.test_groups import WAIT_S_MAX, fill
-from tests.client.interrupting import interrupted
+from tests.client.interrupting import Interruption, interrupted, signalled
 from tests.client.producer.test_transactions import block, values
 from tests.support.waiting import wait_until
 
 if TYPE_CHECKING:
     from collections.abc import Callable
+    from types import FrameType
 
 BEFORE_TIMEOUT_S = 30
 """A coordinator aborts an abandoned transaction by itself, but only after a minute."""
@@ -203,3 +212,39 @@ def test_each_input_counts_once_after_an_exception_at_any_line(
     assert step > 300
     wait_until(lambda: b"%d" % (copied - 1) in values(address, sink))
     assert values(address, sink) == [b"%d" % number for number in range(copied)]
+
+
+@pytest.mark.parametrize("new_flag", [_forks._new_flag, _forks._ProcessIdFlag])
+def test_first_signal_within_exit_frees_the_consumer(
+    new_flag: Callable[[], Any],
+    address: str,
+    new_topic: Callable[..., str],
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """``__exit__`` checks for a fork before its ``try``, so no handler may run in that check."""
+    flag = new_flag()
+    flag[0] = True
+    monkeypatch.setattr("streambus_client._blocking._transactions.owns_state", flag)
+    source = new_topic()
+    fill(address, source, 1)
+
+    def interrupt() -> None:
+        raise Interruption
+
+    def is_called_by_exit(frame: FrameType) -> bool:
+        return frame.f_back is not None and frame.f_back.f_code is Transaction.__exit__.__code__
+
+    with (
+        Producer(address) as producer,
+        Consumer(address, source, group=source, start="earliest", fetch_wait_ms=20) as consumer,
+    ):
+
+        def read() -> None:
+            with producer.transaction(consumer):
+                (record,) = consumer.poll(1, timeout=WAIT_S_MAX)
+                assert record.offset == 0
+
+        with pytest.raises(Interruption):
+            signalled(read, 1, interrupt, is_called_by_exit)
+        read()
+        assert list(consumer.committed().values()) == [1]

@@ -1,7 +1,12 @@
 """A release's public tests run, its internal ones do not, and only listed failures are accepted."""
 
+import inspect
+import runpy
+
 import pytest
 
+from streambus_client import Transaction
+from tests.client.interrupting import _uninterruptible_lines
 from tests.releases.behaviour import suite
 from tests.releases.behaviour.selection import Module
 
@@ -67,3 +72,13 @@ def test_slice_has_the_edited_and_the_removed_tests(tmp_path, edit):
 def test_slicing_a_test_is_no_edit(released, today, is_edited):
     before, after = (Module(f"{each}\ndef test_it(): pass") for each in (released, today))
     assert before.tests_edited_in(after) == ({"test_it"} if is_edited else set())
+
+
+def test_released_tests_interrupt_a_transaction_at_the_same_lines_as_todays(tmp_path):
+    """They try a sample of the lines, so a line that no signal can reach fails them only rarely."""
+    if not suite.unpack("53f7d7d3", tmp_path):
+        pytest.skip("this clone lacks release 0.10.0")
+    suite.correct(tmp_path, "0.10.0")
+    released = runpy.run_path(tmp_path / "tests/client/interrupting.py")["_uninterruptible_lines"]
+    path = inspect.getfile(Transaction.__exit__)
+    assert released(path) == _uninterruptible_lines(path)

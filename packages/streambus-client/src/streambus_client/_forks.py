@@ -15,6 +15,8 @@ from __future__ import annotations
 
 import os
 import weakref
+from functools import partial
+from operator import attrgetter
 from random import Random
 from typing import TYPE_CHECKING, Protocol
 
@@ -35,15 +37,22 @@ class Inheritable(Protocol):
 
 
 class _ProcessIdFlag:
-    """A flag that is set only in the process that has set it."""
+    """A flag that is set only in the process that has set it.
 
-    _pid = 0
+    A read runs no Python code, so no signal handler can raise in it. ``Transaction.__exit__``
+    reads the flag before its ``try``, where an exception would leave the transaction open.
+    """
 
-    def __getitem__(self, _index: int) -> bool:
-        return self._pid == os.getpid()
+    def __init__(self) -> None:
+        self._owner_pid = [0]
+        self._current_pid = iter(os.getpid, None)
+        is_owner = map(self._owner_pid.__contains__, self._current_pid)
+        self._read = partial(next, is_owner)  # the index becomes the unused default of `next`
+
+    __getitem__ = property(attrgetter("_read"))
 
     def __setitem__(self, _index: int, is_set: int) -> None:
-        self._pid = os.getpid() if is_set else 0
+        self._owner_pid[0] = next(self._current_pid) if is_set else 0
 
 
 def _new_flag() -> mmap.mmap | _ProcessIdFlag:
