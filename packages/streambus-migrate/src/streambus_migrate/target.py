@@ -12,19 +12,21 @@ from streambus_client.errors import (
     ImportConflictError,
 )
 from streambus_client.runtime.topic_settings import read_topic_settings
+from streambus_migrate.comparison import Record, records_of
 from streambus_migrate.errors import StoppedError
 from streambus_migrate.switching.concurrency import map_concurrently
-from streambus_protocol import BatchFlags, ErrorCode, check_batch, iterate_batches
+from streambus_protocol import BatchFlags, ErrorCode, check_batch, decode_columns, iterate_batches
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Collection, Mapping
 
-    from streambus_client import AsyncAdmin, AsyncImporter, TopicPartition
+    from streambus_client import AsyncAdmin, AsyncImporter, LogSlice, TopicPartition
     from streambus_migrate.plan import Plan, PlannedTopic
     from streambus_protocol import BatchHeader
 
 
 _LEADER_ATTEMPTS, _LEADER_PAUSE_S = 1500, 0.02
+_EXTENSIONS_MAX = 100  # how often `read_compacted` moves its end
 
 
 class MigrationState(StrEnum):
@@ -111,6 +113,49 @@ async def read_batches(
             return
         start = min(stop, found.next_offset)
         yield data_batches(found.batches, stop), start
+
+
+async def read_compacted(
+    importer: AsyncImporter, tp: TopicPartition, start: int, stop: int
+) -> AsyncGenerator[tuple[list[Record], int]]:
+    """Read the keys of a live compacted log; yield (committed records, next offset) per fetch.
+
+    A record after ``stop`` can replace one before it, which compaction then removes. After a fetch
+    with a gap, the read therefore continues to the end that this fetch reported. That end precedes
+    all open transactions. The iteration ends early at an open transaction before ``stop``.
+
+    Raises:
+        StoppedError: The fetches after ``stop`` keep finding gaps and a later end.
+        ClientError: The target does not respond, or has deleted ``start``.
+        BatchError: A batch is corrupt.
+    """
+    end = stop
+    extension_count = 0
+    while start < end:
+        if extension_count > _EXTENSIONS_MAX:
+            problem = "is written and compacted faster than it can be read: pause its producers"
+            raise StoppedError(tp.topic, f"partition {tp.partition} {problem}, and repeat this")
+        found = await importer.read(tp, start)
+        if found.next_offset <= start:
+            return
+        if found.end_offset > end and _has_gap(found, start):
+            end = found.end_offset
+            extension_count += start >= stop
+        records = [
+            record
+            for _, batch in data_batches(found.batches, found.next_offset)
+            for record in records_of(decode_columns(batch, verify=False))
+            if record.offset >= start
+        ]
+        start = found.next_offset
+        yield records, start
+
+
+def _has_gap(found: LogSlice, start: int) -> bool:
+    """Whether a fetch from ``start`` lacks an offset, whose record was compacted or aborted."""
+    headers = [header for header, _ in iterate_batches(found.batches)]
+    first = min(start, headers[0].base_offset) if headers else start
+    return sum(header.record_count for header in headers) < found.next_offset - first
 
 
 def data_batches(batches: bytes, stop: int) -> list[tuple[BatchHeader, memoryview]]:

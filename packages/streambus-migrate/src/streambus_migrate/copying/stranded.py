@@ -13,11 +13,11 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from streambus_client import AsyncConsumer, AsyncProducer
 from streambus_client.errors import BrokerError
-from streambus_migrate.checking.stranded import read_source, read_target
+from streambus_migrate.checking.stranded import read_source
 from streambus_migrate.checkpoints import TOPIC
 from streambus_migrate.errors import StoppedError
 from streambus_migrate.source.inventory import EARLIEST, list_offsets
-from streambus_migrate.target import target_security
+from streambus_migrate.target import read_compacted, target_security
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable
@@ -62,7 +62,7 @@ async def copy_stranded(
     In a compacted topic, a record is left out if the target has a newer one with its key.
 
     Raises:
-        StoppedError: Another command is copying the same records.
+        StoppedError: Another command is copying the same records, or as `read_compacted`.
         SourceError, ClientError: One of the clusters does not respond.
     """
     tp, done = found.tp, found.stranded.start
@@ -94,8 +94,10 @@ async def _read_key_times(
     if "compact" not in (await clusters.admin.describe_topic(tp.topic)).config["cleanup_policy"]:
         return {}
     log = await clusters.importer.position(tp)
-    offsets = range(max(found.cut, log.log_start_offset), log.next_offset)
-    times = {each.key: each.timestamp_ms async for each in read_target(clusters, tp, offsets)}
+    start = max(found.cut, log.log_start_offset)
+    times: dict[bytes | None, int] = {}
+    async for records, _ in read_compacted(clusters.importer, tp, start, log.next_offset):
+        times.update((each.key, each.timestamp_ms) for each in records)
     async for records, _ in read_source(clusters, tp, copied, found.producer_id):
         for each in records:
             if times.get(each.key) == each.timestamp_ms:

@@ -13,6 +13,7 @@ an offset is stored before which no tombstone was missed: `ReverseCopy.tombstone
 from __future__ import annotations
 
 from bisect import bisect_left
+from contextlib import aclosing
 from dataclasses import replace
 from typing import TYPE_CHECKING, Self
 
@@ -33,7 +34,7 @@ from streambus_migrate.source.fetcher import fetch_committed
 from streambus_migrate.source.inventory import EARLIEST, high_watermarks, list_offsets
 from streambus_migrate.source.producer import produce, share_producer_id
 from streambus_migrate.switching.rounds import Rounds
-from streambus_migrate.target import read_batches
+from streambus_migrate.target import read_batches, read_compacted
 from streambus_migrate.topics import read_source_settings
 from streambus_protocol import (
     ProducerStamp,
@@ -173,7 +174,8 @@ class ReverseCopy:
         result is stored as `tombstones_needed_from`.
 
         Raises:
-            StoppedError: Keys that were deleted on the target would reappear after the rollback.
+            StoppedError: Keys that were deleted on the target would reappear after the rollback,
+                or as `read_compacted`.
             SourceError, ClientError: One of the clusters does not respond.
         """
         unsent = self.log.next_offset - self.checkpoint.position
@@ -192,12 +194,18 @@ class ReverseCopy:
                     live_keys.pop(record.key, None)
                     if record.key is not None and record.value is not None:
                         live_keys[record.key] = record.offset
-        first_unsent, read_to = self.log.next_offset, 0
-        async for records, _, read_to in self._read(0):  # noqa: B007 - the last value counts
-            for record in records:
-                live_keys.pop(record.key, None)
-                if record.value is None and self.checkpoint.position <= record.offset:
-                    first_unsent = min(first_unsent, record.offset)
+        end = self.log.next_offset
+        first_unsent = end  # at most: the read may miss a tombstone after the listed end
+        read_to = 0
+        reading = read_compacted(self._clusters.importer, tp, self.log.log_start_offset, end)
+        async with aclosing(reading):
+            async for records, read_to in reading:
+                for record in records:
+                    live_keys.pop(record.key, None)
+                    if record.value is None and self.checkpoint.position <= record.offset:
+                        first_unsent = min(first_unsent, record.offset)
+                if read_to >= end and not live_keys:
+                    break
         for key, offset in live_keys.items():
             raise StoppedError(
                 tp.topic,
