@@ -1,7 +1,8 @@
 """State is found although compaction removes its record after the topic's end was listed."""
 
 import threading
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor, wait
+from contextlib import ExitStack
 
 import msgspec
 import pytest
@@ -13,6 +14,7 @@ from streambus_connect._runtime.checkpoints import checkpoint_topic, stored_posi
 from streambus_connect._runtime.cluster import Cluster, retained_offsets
 from streambus_connect._runtime.coverage import Coverage, Entry
 from streambus_connect._runtime.markers import MARKER_TOPIC, stored_markers
+from streambus_connect._runtime.progress import _begun_topics
 from streambus_connect._runtime.record_sink import begun_partitions
 from streambus_connect._runtime.status import STATUS_TOPIC, Status
 from tests.connect.events import SINK, SOURCE
@@ -50,7 +52,12 @@ class State:
 
         class LateAdmin(Admin):
             def offsets(self, topic, **options):
-                found = super().offsets(topic, **options)
+                return self.outdated(topic, super().offsets(topic, **options))
+
+            def describe_topic(self, topic):
+                return self.outdated(topic, super().describe_topic(topic))
+
+            def outdated(self, topic, found):
                 if topic == state.topic:
                     state.replace()
                 return found
@@ -100,12 +107,37 @@ def test_begun_partitions_of_a_sink(pipeline, sink):
     assert begun_partitions(task, [INPUT]) == {INPUT}
 
 
+def test_begun_topics_of_a_sink(pipeline, sink):
+    task = late_task(State(pipeline, checkpoint_topic("out"), b"t/0", {}), sink)
+    assert _begun_topics(task) == {"t"}
+
+
 def test_status(pipeline, source):
     status = Status(name="in", kind="source", state="running")
     state = State(pipeline, STATUS_TOPIC, b"in/host/0", status)
     with Session(str(source), [], pipeline.address, 30) as session:
         session.admin = state.late_admin()
         assert read_reports(session, *session.sections) == [status]
+
+
+def test_read_waits_for_no_transaction_that_began_after_its_range(pipeline):
+    state = State(pipeline, "state", b"key", 0)
+
+    def open_transaction(stack, key, end):
+        producer = stack.enter_context(pipeline.cluster.producer())
+        transaction = stack.enter_context(producer.transaction())
+        transaction.send(state.topic, b"value", key=key)
+        transaction._client._flush(None)  # producers hold small transactions back
+        wait_until(lambda: pipeline.admin.offsets(state.topic)[0].latest == end)
+
+    with ThreadPoolExecutor() as pool, ExitStack() as first, ExitStack() as second:
+        open_transaction(first, b"first", 2)
+        batches = pipeline.cluster.read_compacted(retained_offsets(pipeline.admin, state.topic))
+        open_transaction(second, b"second", 3)
+        reading = pool.submit(list, batches)
+        assert not wait([reading], timeout=2).done  # meanwhile, the consumer learns the log's end
+        first.close()
+        assert [key for each in reading.result(30) for key in each.keys] == [b"key", b"first"]
 
 
 def submit(producer):

@@ -10,7 +10,7 @@ from streambus_client import Admin, Consumer, Producer, TopicPartition
 from streambus_client.errors import NotAllowedError, TopicNotFoundError
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Generator, Iterator
 
     from streambus_client import Record, RecordColumns, Security, TopicDescription
 
@@ -18,6 +18,7 @@ _READ_TIMEOUT_S = 90
 """Longer than the default transaction timeout, for which an open transaction can block a read."""
 _CATCH_UP_IDLE_S = 2
 """Longer than a round trip. It passes in full only if the unread offsets have no record."""
+_AT_STABLE_END = ("at end", "started at end", "empty", "open transaction")
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,13 +50,13 @@ class Cluster:
         """Open a consumer that starts at the earliest offset."""
         return Consumer(self.brokers, topics or None, start="earliest", **self._shared(), **options)
 
-    def read(self, ranges: dict[TopicPartition, range], **options: Any) -> Iterator[RecordColumns]:
+    def read(self, ranges: dict[TopicPartition, range], **options: Any) -> Generator[RecordColumns]:
         """Read ranges of offsets: by default their committed records, once transactions end."""
         if ends := _ends(ranges):
             with self._reader(ranges, **options) as consumer:
                 yield from consumer.batches(_READ_TIMEOUT_S, until=ends)
 
-    def read_compacted(self, ranges: dict[TopicPartition, range]) -> Iterator[RecordColumns]:
+    def read_compacted(self, ranges: dict[TopicPartition, range]) -> Generator[RecordColumns]:
         """Like `read`, but continue to the end that the last fetch reports, to get every key.
 
         A record after a range can replace one within it, which compaction then removes.
@@ -65,7 +66,7 @@ class Cluster:
                 while ends:
                     yield from consumer.batches(_READ_TIMEOUT_S, until=ends)
                     yield from _catch_up(consumer)
-                    ends = _unread_ends(consumer)
+                    ends = _next_ends(consumer)
 
     @contextmanager
     def _reader(self, ranges: dict[TopicPartition, range], **options: Any) -> Iterator[Consumer]:
@@ -88,21 +89,25 @@ def _ends(ranges: dict[TopicPartition, range]) -> dict[TopicPartition, int]:
     return {where: offsets.stop for where, offsets in ranges.items() if offsets}
 
 
-def _unread_ends(consumer: Consumer) -> dict[TopicPartition, int]:
-    """The ends that the last fetches reported, where the consumer has not reached them."""
-    return {
-        TopicPartition(each.topic, each.partition): each.end
-        for each in consumer.health().positions
-        if each.end and each.end > (each.position or 0)
-    }
+def _next_ends(consumer: Consumer) -> dict[TopicPartition, int]:
+    """For each partition whose last fetch has reported more, the end of its next offset.
+
+    Its own end would include open transactions, which compaction does not pass.
+    """
+    ends = {}
+    for each in consumer.health().positions:
+        position = each.position or 0
+        if position < (each.end or 0) and each.obstacle not in _AT_STABLE_END:
+            ends[TopicPartition(each.topic, each.partition)] = position + 1
+    return ends
 
 
 def _catch_up(consumer: Consumer) -> Iterator[RecordColumns]:
     """Read whole fetches. A read up to an offset drops the rest, so a writer could outrun it."""
-    if _unread_ends(consumer):
+    if _next_ends(consumer):
         for batch in consumer.batches(_CATCH_UP_IDLE_S):
             yield batch
-            if not _unread_ends(consumer):
+            if not _next_ends(consumer):
                 return
 
 

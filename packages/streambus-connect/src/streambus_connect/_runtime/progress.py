@@ -34,7 +34,7 @@ def _begun_topics(task: Task) -> set[str]:
     keys: set[bytes | None] = set()
     with suppress_denial(), suppress(TopicNotFoundError):
         offsets = available_offsets(task.admin, checkpoint_topic(task.connector.name))
-        for batch in task.cluster.read({x: each for x, each in offsets.items() if each}):
+        for batch in task.cluster.read_compacted({x: each for x, each in offsets.items() if each}):
             keys.update(batch.keys)
     return {x.split(b"/")[-2].decode(errors="replace") for x in keys if x and b"/" in x}
 
