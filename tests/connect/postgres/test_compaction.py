@@ -4,9 +4,10 @@ import shutil
 
 import pytest
 
-from streambus_client import RecordColumns
+from streambus_client import Admin, RecordColumns
 from streambus_connect._runtime.compaction import first_gap, has_gap, has_removal
-from tests.connect.postgres.driver import LARGE
+from tests.connect.pipeline import Running
+from tests.connect.postgres.driver import LARGE, events
 from tests.support.waiting import wait_until
 
 
@@ -55,6 +56,40 @@ def test_compaction_of_written_records_raises_no_alarm_after_a_restart(copies):
         assert not copies.states("copy")
         compact(copies, 1, expires=True)
         copies.stop()
+    assert not copies.followed
+
+
+@pytest.mark.streambus(retention_check_ms=200)
+def test_row_that_is_updated_and_compacted_during_a_replacement_is_no_surplus(copies):
+    pipeline, topic = copies.pipeline, "shop.public.t"
+    del copies.settings["lake"]
+    copies.settings["shop"]["partitions"] = 1
+    copies.both("create table t (id int primary key, n int)")
+    copies.sql("insert into t values (1, 0), (2, 0)")
+    copies.settle("t")
+    copies.stop("copy")
+    copies.reset("shop", "--snapshot")
+    pipeline.records(topic, 4)
+    compact(copies, 2, expires=False)
+    updates = ["update t set n = 1 where id = 1"]
+
+    def is_replaced():
+        return [each["op"] for each in events(pipeline.records(topic))] == ["r", "u"]
+
+    class LateAdmin(Admin):
+        def compaction_offsets(self, partitions, **options):
+            """A replacement calls this after it has listed the topic's end."""
+            if updates:
+                copies.sql(updates.pop())
+                wait_until(is_replaced, "the compaction")
+            return super().compaction_offsets(partitions, **options)
+
+    task = pipeline.task(copies.file("copy"))
+    task.admin = pipeline.enter_context(LateAdmin(pipeline.address))
+    copies.running["copy"] = running = Running(task)
+    pipeline.callback(running.stop)
+    running.wait(lambda: not updates)
+    copies.settle("t")
     assert not copies.followed
 
 

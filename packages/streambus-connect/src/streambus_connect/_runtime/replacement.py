@@ -96,11 +96,15 @@ class Replacement:
         ranges = {x: range(max(firsts.get(x, 0), y.start), y.stop) for x, y in retained.items()}
         if not facts.row_count:  # only the skipped records need a look
             ranges = {x: range(y.start, marker.start(x)) for x, y in ranges.items()}
+        cluster = self._task.cluster
+        may_be_compacted = is_compacted(self._task.admin, marker.topic) is not False
+        may_miss_rows = may_be_compacted and facts.row_count > 0
+        batches = cluster.read_compacted(ranges) if may_miss_rows else cluster.read(ranges)
         is_moved = any(each.is_moved for each in entries.values())
         compacted = self._task.admin.compaction_offsets(positions)
-        with closing(History(facts)) as history:
+        with closing(History(facts)) as history, closing(batches):
             is_whole = all(y.start <= marker.start(x) <= y.stop for x, y in retained.items())
-            if not (is_whole and (yield from self._scan(history, ranges, is_moved=is_moved))):
+            if not (is_whole and (yield from self._scan(history, batches, is_moved=is_moved))):
                 coverage.on_snapshot_missed(positions, marker.time_ms)
                 return
             missed: Missed | None = None
@@ -117,9 +121,7 @@ class Replacement:
             and all(marker.only_updates(x.snapshot_ms) for x in entries.values())
         ):
             missed = "others"  # the sink has applied every delete, so expired records hide none
-        elif missed and (
-            has_doubt or has_expired or is_compacted(self._task.admin, marker.topic) is not False
-        ):
+        elif missed and (has_doubt or has_expired or may_be_compacted):
             missed = "rows"
         if sink.follows_migrations and marker.topic in sink.definitions:
             stored = {x: destination.stored[x] for x in positions if x in destination.stored}
@@ -141,10 +143,10 @@ class Replacement:
                 return zip((each[2] for each in origins), keys, values, strict=True)
 
     def _scan(
-        self, history: History, ranges: dict[TopicPartition, range], *, is_moved: bool
+        self, history: History, batches: Iterator[RecordColumns], *, is_moved: bool
     ) -> Generator[None, None, bool]:
         """Fill the history. Return whether the marker describes all records before its start."""
-        for batch in self._task.cluster.read(ranges):
+        for batch in batches:
             where = TopicPartition(batch.topic, batch.partition)
             start, position = self._marker.start(where), self._positions.get(where, Position(0))
             for offset, given, value in self._decoded(batch):
