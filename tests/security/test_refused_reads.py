@@ -41,8 +41,10 @@ def user(site, monkeypatch):
     name = f"user{next(_numbers)}"
 
     def add():
-        site.admin.add_user(name, "secret")
+        """The password comes last, because a member that logs in without its grants fails."""
+        site.admin.add_user(name, "provisional")
         site.admin.alter_grants(name, add=["read t", "read long", f"read group:{name}"])
+        site.admin.change_password(name, "secret")
 
     @contextmanager
     def removed():
