@@ -84,15 +84,16 @@ def test_children_are_replaced_and_end_with_the_worker(address, tmp_path):  # no
 
 @pytest.mark.skipif(sys.platform != "linux", reason="macOS is imitated on Linux")
 def test_subprocess_ends_although_the_child_exits_before_its_thread_runs(address, tmp_path):  # noqa: F811
+    """The queue is its own, because another test's killed worker may leave a job unfinished."""
     (tmp_path / "tasks.py").write_text(TASKS)
     (tmp_path / "sitecustomize.py").write_text(MACOS_WITH_LATE_THREADS)
     with Admin(address) as admin:
-        admin.create_queue("work", "jobs")
-    line = command(address, "worker", "tasks:handle", "--queue", "work", "--processes", "1")
+        admin.create_queue("late", "late-jobs")
+    line = command(address, "worker", "tasks:handle", "--queue", "late", "--processes", "1")
     path = filter(None, (str(tmp_path), os.environ.get("PYTHONPATH")))
     variables = os.environ | {"PYTHONPATH": os.pathsep.join(path)}
     with started(line, tmp_path, env=variables) as worker, Producer(address) as producer:
-        producer.send("jobs", b"start")
+        producer.send("late-jobs", b"start")
         assert worker.stdout.readline().startswith("start ")
         worker.kill()
         assert worker.stdout.read() == ""
