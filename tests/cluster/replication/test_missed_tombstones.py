@@ -18,6 +18,7 @@ from streambus_broker.partitions.fetch_sessions import FetchSessions
 from streambus_broker.scrubbing.repair import NotRepairedError, Repairer
 from streambus_broker.testing import SimulatedBucket
 from streambus_client import TopicPartition
+from streambus_protocol import BackupEndsRequest
 from streambus_storage import Damage
 from tests.cluster.backup.test_backup_faults import create_on
 from tests.cluster.disks.test_repair import broker_of
@@ -62,7 +63,7 @@ def test_a_follower_starts_over_if_a_tombstone_is_removed_while_its_fetch_waits(
     run(story)
 
 
-@pytest.mark.parametrize("removed", ["before_the_report", "after_the_report"])
+@pytest.mark.parametrize("removed", ["before_the_report", "after_the_report", "before_a_lost_one"])
 def test_backup_notices_a_tombstone_that_is_removed_just_before_an_upload(removed, monkeypatch):
     place = Repository(URL, bucket := SimulatedBucket(Random(0)), None)
     old = Site(0, brokers=1, bucket=bucket, retention_check_ms=100, backup_compaction_lag_ms=1000)
@@ -79,6 +80,8 @@ def test_backup_notices_a_tombstone_that_is_removed_just_before_an_upload(remove
     async def collect_after_removal(self, spans, *args):
         if any(each.partition_id == log_of(broker_of(old, 1)).partition_id for each in spans):
             await remove_tombstones()
+            if removed == "before_a_lost_one":
+                await self.report_end_offsets(BackupEndsRequest(1, self._token))
         return await collect(self, spans, *args)
 
     async def live():

@@ -123,6 +123,7 @@ class Uploader:
         self._token = 0
         self._is_behind = False  # the last object could not fit all requested ranges
         self._reported: dict[int, _ReportedState] = {}
+        self._confirmed: dict[int, _ReportedState] = {}  # the report whose token has come back
         self._histories: dict[int, tuple[int, LeaderEpochs]] = {}  # with the leader epoch
         self._failed_reads: dict[int, tuple[int, str]] = {}  # the remote offset, and the reason
 
@@ -139,6 +140,7 @@ class Uploader:
                 ErrorCode.NOT_LEADER, "this broker may have lost leadership", 0, ()
             )
         known = self._reported if request.token == self._token else {}
+        self._confirmed = known
         self._token = self._token + 1 if self._token else 1 + node.random.getrandbits(60)
         self._reported = {}
         changed: list[tuple[int, _ReportedState, _History | None]] = []
@@ -400,9 +402,9 @@ class Uploader:
         log = replica.stored.log
         if replica.leading is None or log.next_offset < stop or offset < log.stored_start_offset:
             return None
-        reported = self._reported.get(log.partition_id)
-        reported_to = reported.forgetting_to if reported else 0
-        if log.compaction.forgetting_to > max(offset, reported_to):
+        confirmed = self._confirmed.get(log.partition_id)
+        confirmed_to = confirmed.forgetting_to if confirmed else 0
+        if log.compaction.forgetting_to > max(offset, confirmed_to):
             return None  # the controller must first learn of the removed tombstones
         return self._node.store.read(log, offset, bytes_max, stop_offset=stop)
 
