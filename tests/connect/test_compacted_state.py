@@ -3,6 +3,7 @@
 import threading
 from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import ExitStack
+from random import Random
 
 import msgspec
 import pytest
@@ -138,6 +139,24 @@ def test_read_waits_for_no_transaction_that_began_after_its_range(pipeline):
         assert not wait([reading], timeout=2).done  # meanwhile, the consumer learns the log's end
         first.close()
         assert [key for each in reading.result(30) for key in each.keys] == [b"key", b"first"]
+
+
+def test_read_that_a_writer_outruns_ends_at_its_limit(pipeline):
+    pipeline.admin.create_topic("rows", partitions=1, config={"cleanup_policy": "compact"})
+    random = Random(0)
+
+    def write(count):
+        for _ in range(count):
+            pipeline.producer.send("rows", random.randbytes(800_000), key=random.randbytes(8))
+
+    write(6)
+    ranges = retained_offsets(pipeline.admin, "rows")
+    offsets = []
+    for batch in pipeline.cluster.read_compacted(ranges, extra_records_max=3):
+        offsets.extend(batch.offsets)
+        assert len(offsets) < 20
+        write(batch.record_count + 1)
+    assert offsets[:9] == list(range(9))
 
 
 def submit(producer):

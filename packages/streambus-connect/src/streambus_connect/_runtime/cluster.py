@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
@@ -56,17 +57,23 @@ class Cluster:
             with self._reader(ranges, **options) as consumer:
                 yield from consumer.batches(_READ_TIMEOUT_S, until=ends)
 
-    def read_compacted(self, ranges: dict[TopicPartition, range]) -> Generator[RecordColumns]:
+    def read_compacted(
+        self, ranges: dict[TopicPartition, range], *, extra_records_max: float = math.inf
+    ) -> Generator[RecordColumns]:
         """Like `read`, but continue to the end that the last fetch reports, to get every key.
 
         A record after a range can replace one within it, which compaction then removes.
+        A reader that writers can outrun must limit the records that it reads after the ranges.
         """
         if ends := _ends(ranges):
             with self._reader(ranges) as consumer:
-                while ends:
-                    yield from consumer.batches(_READ_TIMEOUT_S, until=ends)
-                    yield from _catch_up(consumer)
-                    ends = _next_ends(consumer)
+                yield from consumer.batches(_READ_TIMEOUT_S, until=ends)
+                extra_records = 0
+                for batch in _read_to_stable_end(consumer):
+                    yield batch
+                    extra_records += batch.record_count
+                    if extra_records >= extra_records_max:
+                        return
 
     @contextmanager
     def _reader(self, ranges: dict[TopicPartition, range], **options: Any) -> Iterator[Consumer]:
@@ -100,6 +107,13 @@ def _next_ends(consumer: Consumer) -> dict[TopicPartition, int]:
         if position < (each.end or 0) and each.obstacle not in _AT_STABLE_END:
             ends[TopicPartition(each.topic, each.partition)] = position + 1
     return ends
+
+
+def _read_to_stable_end(consumer: Consumer) -> Iterator[RecordColumns]:
+    yield from _catch_up(consumer)
+    while ends := _next_ends(consumer):
+        yield from consumer.batches(_READ_TIMEOUT_S, until=ends)
+        yield from _catch_up(consumer)
 
 
 def _catch_up(consumer: Consumer) -> Iterator[RecordColumns]:

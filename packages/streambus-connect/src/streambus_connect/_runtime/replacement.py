@@ -38,6 +38,12 @@ if TYPE_CHECKING:
     from streambus_connect._runtime.markers import Marker
     from streambus_connect._runtime.task import Task
 
+_EXTRA_RECORDS_MIN = 100_000
+"""A scan follows the topic's end for as many records as it has listed, and at least this many.
+
+A scan that the source outruns may thus miss a compacted row, and report it as a surplus.
+"""
+
 
 def _has_reached(position: Position, start: int) -> bool:
     """Whether a position is from after a replacement, which stores the start without a fingerprint.
@@ -98,8 +104,11 @@ class Replacement:
             ranges = {x: range(y.start, marker.start(x)) for x, y in ranges.items()}
         cluster = self._task.cluster
         may_be_compacted = is_compacted(self._task.admin, marker.topic) is not False
-        may_miss_rows = may_be_compacted and facts.row_count > 0
-        batches = cluster.read_compacted(ranges) if may_miss_rows else cluster.read(ranges)
+        if may_be_compacted and facts.row_count:
+            limit = max(_EXTRA_RECORDS_MIN, sum(map(len, ranges.values())))
+            batches = cluster.read_compacted(ranges, extra_records_max=limit)
+        else:
+            batches = cluster.read(ranges)
         is_moved = any(each.is_moved for each in entries.values())
         compacted = self._task.admin.compaction_offsets(positions)
         with closing(History(facts)) as history, closing(batches):
