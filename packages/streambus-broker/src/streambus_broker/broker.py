@@ -10,7 +10,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from functools import partial
-from importlib import import_module
 from typing import TYPE_CHECKING, Any, Self, TextIO
 
 import anyio
@@ -36,6 +35,7 @@ from streambus_broker.environment import Environment, steady_clock_s
 from streambus_broker.errors import DataDirectoryError, RefusedError, StoredStateError
 from streambus_broker.http.api_counters import ApiCounters
 from streambus_broker.http.history import History
+from streambus_broker.imports import import_serially
 from streambus_broker.jobs import Jobs, wait_and_clear
 from streambus_broker.kafka.frontend import KafkaFrontend
 from streambus_broker.liveness.control import ControllerService
@@ -739,7 +739,7 @@ class Broker(BrokerAliases):
             await wait_and_clear(connected, _HTTP_DELAY_S)
         finally:
             loop.remove_reader(descriptor)
-        http = await asyncio.to_thread(import_module, "streambus_broker.http.app")
+        http = await asyncio.to_thread(import_serially, "streambus_broker.http.app")
         await http.serve_http(self, listener)
 
     def descriptors(self) -> list[int]:

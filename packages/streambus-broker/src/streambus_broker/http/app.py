@@ -10,7 +10,6 @@ import asyncio
 import contextlib
 import logging
 from functools import partial
-from importlib import import_module
 from ipaddress import ip_address
 from typing import TYPE_CHECKING, Any, cast
 
@@ -33,6 +32,7 @@ from streambus_broker.http.port import HttpPort
 from streambus_broker.http.protocol import HttpProtocol
 from streambus_broker.http.schemas import SchemaRegistryMiddleware
 from streambus_broker.http.view import allows_anonymous
+from streambus_broker.imports import import_serially
 from streambus_broker.jobs import on_grid, wait_and_clear
 from streambus_broker.network.listener import local_address
 from streambus_broker.telemetry.logs import LibraryLogHandler
@@ -100,7 +100,7 @@ async def _load_api(broker: BrokerView) -> RecordsApi | None:
     """Import and create the API for records, if it is enabled."""
     if not broker.node.config.http_api:
         return None
-    module = await anyio.to_thread.run_sync(import_module, "streambus_broker.http.api.app")
+    module = await anyio.to_thread.run_sync(import_serially, "streambus_broker.http.api.app")
     api: RecordsApi = module.RecordsApi(broker)
     return api
 

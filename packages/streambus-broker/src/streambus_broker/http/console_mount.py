@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from importlib import import_module
 from typing import TYPE_CHECKING
 
 import anyio
 from starlette.responses import JSONResponse, Response
 from starlette.routing import BaseRoute, Mount, Route
+
+from streambus_broker.imports import import_serially
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -30,7 +31,7 @@ class _LazyConsole:
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         if self._app is None:
             name = "streambus_broker.http.console.app"
-            module = await anyio.to_thread.run_sync(import_module, name)
+            module = await anyio.to_thread.run_sync(import_serially, name)
             if self._app is None:  # a concurrent request may have loaded it
                 self._app = module.make_console(self._broker)
         await self._app(scope, receive, send)

@@ -7,9 +7,9 @@ other clients are served. This module imports nothing else of its package until 
 from __future__ import annotations
 
 from functools import partial
-from importlib import import_module
 from typing import TYPE_CHECKING
 
+from streambus_broker.imports import import_serially
 from streambus_broker.network.calls import run_in_thread
 
 if TYPE_CHECKING:
@@ -86,7 +86,7 @@ class KafkaFrontend:
     async def _run(self) -> None:
         try:
             if self._connect is None:
-                await run_in_thread(import_module, "streambus_broker.kafka.growth")
+                await run_in_thread(import_serially, "streambus_broker.kafka.growth")
             connect = self.load()
             while self._waiting:
                 self._node.server.switch_protocol(self._waiting.pop(0), connect())

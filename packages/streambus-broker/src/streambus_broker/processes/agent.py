@@ -7,12 +7,12 @@ import json
 import os
 import socket
 import sys
-from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
 from streambus_broker._version import BUILD
 from streambus_broker.config.broker import BrokerConfig
 from streambus_broker.http.probes import assess
+from streambus_broker.imports import import_serially
 from streambus_broker.network.listener import local_address
 from streambus_broker.processes.channel import Channel, Exit
 from streambus_broker.processes.resizing import Resizer
@@ -98,7 +98,9 @@ class Agent:
 
     async def _render_metrics(self, page: str, caller: list[str] | None) -> bytes:
         if self._metrics is None:  # the import would block the event loop
-            module = await asyncio.to_thread(import_module, "streambus_broker.http.metrics.broker")
+            module = await asyncio.to_thread(
+                import_serially, "streambus_broker.http.metrics.broker"
+            )
             self._metrics = module.Metrics(self._broker)
         return await self._metrics.render(page, (), Principal(*caller) if caller else None)
 

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
 from streambus_broker.errors import RefusedError
+from streambus_broker.imports import import_serially
 from streambus_protocol import DescribeLinksResponse, ErrorCode
 
 if TYPE_CHECKING:
@@ -86,7 +86,7 @@ class LinksApi:
     async def _load(self) -> LinkService:
         if self._jobs is None:
             raise RefusedError(ErrorCode.NO_QUORUM, "the broker is starting")
-        module = await self._environment.aside(import_module, "streambus_broker.links.service")
+        module = await self._environment.aside(import_serially, "streambus_broker.links.service")
         service: LinkService = self.service or module.LinkService(
             self._node, self._quorum, self._coordinators, self._registry, self._jobs
         )

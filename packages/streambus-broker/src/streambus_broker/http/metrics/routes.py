@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from importlib import import_module
 from typing import TYPE_CHECKING
 
 import anyio
 from starlette.routing import Route
+
+from streambus_broker.imports import import_serially
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -21,7 +22,7 @@ if TYPE_CHECKING:
 
 async def import_metrics() -> ModuleType:
     """Import the metrics on a thread, so that the broker keeps serving."""
-    return await anyio.to_thread.run_sync(import_module, "streambus_broker.http.metrics.broker")
+    return await anyio.to_thread.run_sync(import_serially, "streambus_broker.http.metrics.broker")
 
 
 def metrics_routes(broker: BrokerView) -> Sequence[Route]:
