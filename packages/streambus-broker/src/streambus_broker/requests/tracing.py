@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 import anyio
 
 from streambus_broker.config.addresses import OFF
+from streambus_broker.imports import import_serially
 
 if TYPE_CHECKING:
     from importlib.metadata import EntryPoint
@@ -29,11 +30,13 @@ def select_exporters(config: BrokerConfig, logger: Logger) -> list[EntryPoint]:
 
 
 def _load_traces(node_id: int, exporters: list[EntryPoint]) -> Traces:
-    from opentelemetry.sdk.trace.export import BatchSpanProcessor
-
-    from streambus_broker.telemetry.traces import Traces
-
-    return Traces(node_id, *(BatchSpanProcessor(each.load()()) for each in exporters))
+    export = import_serially("opentelemetry.sdk.trace.export")
+    module = import_serially("streambus_broker.telemetry.traces")
+    for each in exporters:
+        import_serially(each.module)
+    processors = [export.BatchSpanProcessor(each.load()()) for each in exporters]
+    traces: Traces = module.Traces(node_id, *processors)
+    return traces
 
 
 async def trace_requests(
