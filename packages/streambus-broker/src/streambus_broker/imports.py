@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import threading
 from importlib import import_module
 from typing import TYPE_CHECKING
@@ -20,3 +21,13 @@ def import_serially(name: str) -> ModuleType:
     """
     with _lock:
         return import_module(name)
+
+
+def _reset_lock() -> None:
+    """The thread that held the lock does not exist in a forked child."""
+    global _lock
+    _lock = threading.RLock()
+
+
+if hasattr(os, "register_at_fork"):  # pragma: no branch - missing where nothing can fork
+    os.register_at_fork(after_in_child=_reset_lock)
