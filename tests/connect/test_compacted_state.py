@@ -141,22 +141,26 @@ def test_read_waits_for_no_transaction_that_began_after_its_range(pipeline):
         assert [key for each in reading.result(30) for key in each.keys] == [b"key", b"first"]
 
 
-def test_read_that_a_writer_outruns_ends_at_its_limit(pipeline):
-    pipeline.admin.create_topic("rows", partitions=1, config={"cleanup_policy": "compact"})
+@pytest.mark.parametrize(("extra_records_min", "count"), [(3, 12), (9, 15)])
+def test_read_that_a_writer_outruns_ends_at_its_limit(pipeline, extra_records_min, count):
+    state = State(pipeline, "rows", b"key", 0)
+    for _ in range(39):  # compaction removes these, so they do not raise the limit
+        state.write()
+    state.replace()
     random = Random(0)
 
     def write(count):
         for _ in range(count):
             pipeline.producer.send("rows", random.randbytes(800_000), key=random.randbytes(8))
 
-    write(6)
+    write(5)
     ranges = retained_offsets(pipeline.admin, "rows")
     offsets = []
-    for batch in pipeline.cluster.read_compacted(ranges, extra_records_max=3):
+    for batch in pipeline.cluster.read_compacted(ranges, extra_records_min=extra_records_min):
         offsets.extend(batch.offsets)
-        assert len(offsets) < 20
+        assert len(offsets) < 30
         write(batch.record_count + 1)
-    assert offsets[:9] == list(range(9))
+    assert offsets[:count] == list(range(40, 40 + count))
 
 
 def submit(producer):

@@ -58,21 +58,25 @@ class Cluster:
                 yield from consumer.batches(_READ_TIMEOUT_S, until=ends)
 
     def read_compacted(
-        self, ranges: dict[TopicPartition, range], *, extra_records_max: float = math.inf
+        self, ranges: dict[TopicPartition, range], *, extra_records_min: float = math.inf
     ) -> Generator[RecordColumns]:
         """Like `read`, but continue to the end that the last fetch reports, to get every key.
 
         A record after a range can replace one within it, which compaction then removes.
-        A reader that writers can outrun must limit the records that it reads after the ranges.
+        A reader that writers can outrun passes `extra_records_min`. It then reads at most as many
+        records after the ranges as within them, or that number if it is larger.
         """
         if ends := _ends(ranges):
             with self._reader(ranges) as consumer:
-                yield from consumer.batches(_READ_TIMEOUT_S, until=ends)
-                extra_records = 0
+                record_count = 0
+                for batch in consumer.batches(_READ_TIMEOUT_S, until=ends):
+                    yield batch
+                    record_count += batch.record_count
+                remaining = max(record_count, extra_records_min)
                 for batch in _read_to_stable_end(consumer):
                     yield batch
-                    extra_records += batch.record_count
-                    if extra_records >= extra_records_max:
+                    remaining -= batch.record_count
+                    if remaining <= 0:
                         return
 
     @contextmanager

@@ -39,7 +39,7 @@ if TYPE_CHECKING:
     from streambus_connect._runtime.task import Task
 
 _EXTRA_RECORDS_MIN = 100_000
-"""A scan follows the topic's end for as many records as it has listed, and at least this many.
+"""A scan follows the topic's end for as many records as it has read, and at least this many.
 
 A scan that the source outruns may thus miss a compacted row, and report it as a surplus.
 """
@@ -105,8 +105,7 @@ class Replacement:
         cluster = self._task.cluster
         may_be_compacted = is_compacted(self._task.admin, marker.topic) is not False
         if may_be_compacted and facts.row_count:
-            limit = max(_EXTRA_RECORDS_MIN, sum(map(len, ranges.values())))
-            batches = cluster.read_compacted(ranges, extra_records_max=limit)
+            batches = cluster.read_compacted(ranges, extra_records_min=_EXTRA_RECORDS_MIN)
         else:
             batches = cluster.read(ranges)
         is_moved = any(each.is_moved for each in entries.values())
