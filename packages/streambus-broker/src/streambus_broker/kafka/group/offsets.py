@@ -16,7 +16,12 @@ from streambus_broker.errors import RefusedError
 from streambus_broker.kafka.group.classic import State
 from streambus_broker.kafka.group.classic_requests import DirectHandler, NamedGroups
 from streambus_broker.kafka.group.consumer_requests import EPOCH_MAX
-from streambus_broker.kafka.group.service import KafkaGroup, group_code, is_server_assigned
+from streambus_broker.kafka.group.service import (
+    KafkaGroup,
+    expects_to_coordinate,
+    group_code,
+    is_server_assigned,
+)
 from streambus_broker.kafka.large_responses import LARGE_REQUEST_BYTES, SlicedTranslation
 from streambus_broker.kafka.topic_ids import NO_ID, names_by_id
 from streambus_broker.network.abandonment import start_change
@@ -454,7 +459,8 @@ class OffsetFetch(DirectHandler):
         try:
             group = self.groups.get_any_group(name)
         except RefusedError as error:
-            return offset_fetch.OffsetFetchResponseGroup(name, (), group_code(error.code))
+            code = self._code_for(name, group_code(error.code))
+            return offset_fetch.OffsetFetchResponseGroup(name, (), code)
         if problem := self._validate_member(group, wanted.member_id, wanted.member_epoch):
             return offset_fetch.OffsetFetchResponseGroup(name, (), problem)
         self._coordinators[name] = group.coordinator
@@ -543,16 +549,26 @@ class OffsetFetch(DirectHandler):
                 found.append((topic, topic_id if record is None else record.topic_id, rows))
         return found
 
+    def _code_for(self, name: str, code: KafkaErrorCode) -> KafkaErrorCode:
+        """Make the client retry here while this broker remains the group's coordinator.
+
+        librdkafka does not retry after NOT_COORDINATOR, so its consumer would never start to fetch.
+        """
+        if code is KafkaErrorCode.NOT_COORDINATOR and expects_to_coordinate(self.node, name):
+            return KafkaErrorCode.COORDINATOR_LOAD_IN_PROGRESS
+        return code
+
     def error_response(self, code: KafkaErrorCode) -> Any:
-        """Build a response with the same error for every group."""
+        """Build a response with an error for every group."""
         if self.version < _MULTI_GROUP_VERSION:
+            code = self._code_for(self.request.group_id, code)
             failed = (  # version 1 has no other place for an error
                 (topic.name, NO_ID, [(one, -1, -1, "", code) for one in topic.partition_indexes])
                 for topic in self.request.topics or ()
             )
             return self._single_group_response(failed)._replace(error_code=code)
         groups = tuple(
-            offset_fetch.OffsetFetchResponseGroup(each.group_id, error_code=code)
-            for each in self.request.groups
+            offset_fetch.OffsetFetchResponseGroup(name, error_code=self._code_for(name, code))
+            for name in self.native.groups
         )
         return offset_fetch.OffsetFetchResponse(groups=groups)

@@ -28,7 +28,7 @@ from streambus_broker.kafka.group.topic_patterns import TopicPatterns
 from streambus_broker.kafka.share.sessions import ShareSessions
 from streambus_broker.network.request_order import RequestOrder
 from streambus_broker.requests.producer_ids import ProducerIdAllocator
-from streambus_protocol import ErrorCode, NamedTuple
+from streambus_protocol import COORDINATION_TOPIC, ErrorCode, NamedTuple, coordination_partition
 from streambus_protocol.kafka import KafkaErrorCode
 
 if TYPE_CHECKING:
@@ -45,6 +45,8 @@ if TYPE_CHECKING:
 _MEMBER_PREFIX_CHARACTERS_MAX = 200
 STATIC_LEAVE_EPOCH = -2
 """The epoch of a static member that has stopped, and keeps its partitions."""
+_LEASE_RENEWAL_S_MAX = 5.0
+"""How long a broker expects its expired lease to be renewed. After that, it may be isolated."""
 _CODES = {
     ErrorCode.OFFSET_NOT_AVAILABLE: KafkaErrorCode.COORDINATOR_LOAD_IN_PROGRESS,
     ErrorCode.NOT_ENOUGH_REPLICAS: KafkaErrorCode.COORDINATOR_NOT_AVAILABLE,
@@ -60,6 +62,15 @@ _CODES = {
 def group_code(code: int) -> KafkaErrorCode:
     """Kafka's code for a coordinator's refusal; NOT_COORDINATOR by default."""
     return _CODES.get(ErrorCode(code), KafkaErrorCode.NOT_COORDINATOR)
+
+
+def expects_to_coordinate(node: Node, group: str) -> bool:
+    """Whether the metadata names this broker as a group's coordinator, and is probably current."""
+    topic = node.state.topics.get(COORDINATION_TOPIC)
+    if topic is None or node.closing:
+        return False
+    is_leader = topic.partitions[coordination_partition(group)].leader == node.config.node_id
+    return is_leader and node.steady_s() < node.leads_until_s + _LEASE_RENEWAL_S_MAX
 
 
 def client_host(address: str) -> str:
