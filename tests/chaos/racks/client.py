@@ -74,8 +74,11 @@ def consume_kafka(bootstrap, topic, group, seen, is_done):
     )
     consumer.subscribe([topic])
     while not is_done():
-        messages = consumer.consume(1000, 0.5)
-        seen.update((m.partition(), m.offset(), m.value()) for m in messages if not m.error())
+        for message in consumer.consume(1000, 0.5):
+            if message.error():
+                print(f"{group}: {message.error()}", file=sys.stderr, flush=True)
+            else:
+                seen.add((message.partition(), message.offset(), message.value()))
     consumer.close()
 
 
