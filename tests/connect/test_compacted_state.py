@@ -158,7 +158,7 @@ def test_read_that_a_writer_outruns_ends_at_its_limit(pipeline, extra_records_mi
     offsets = []
     for batch in pipeline.cluster.read_compacted(ranges, extra_records_min=extra_records_min):
         offsets.extend(batch.offsets)
-        assert len(offsets) < 30
+        assert len(offsets) - batch.record_count < count
         write(batch.record_count + 1)
     assert offsets[:count] == list(range(40, 40 + count))
 
