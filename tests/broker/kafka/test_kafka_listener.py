@@ -245,8 +245,9 @@ def test_consumer_can_start_at_every_offset(client: KafkaClient, topic: str) -> 
 
 def test_responses_are_in_request_order(client: KafkaClient, topic: str) -> None:
     partition = fetch.FetchPartition(0, partition_max_bytes=1000)
+    # uvloop's timers count whole milliseconds, so the wait can end up to 1.5 ms early.
     wait = fetch.FetchRequest(
-        max_wait_ms=300, min_bytes=1, topics=(fetch.FetchTopic(topic, partitions=(partition,)),)
+        max_wait_ms=302, min_bytes=1, topics=(fetch.FetchTopic(topic, partitions=(partition,)),)
     )
     began_s = time.monotonic()
     client.send(wait, 12)
