@@ -1,7 +1,7 @@
 # Written by `python -m tools.chart_files`; do not edit by hand.
 
 # Built by `podman build -t IMAGE -f deploy/Containerfile .`
-image: "streambus:0.10.1.dev0"
+image: "streambus:0.11.0"
 
 # When a node pulls the image.
 imagePullPolicy: "IfNotPresent"

@@ -3,7 +3,7 @@ apiVersion: streambus.io/v1alpha1
 kind: StreamBusCluster
 metadata: {name: bus}
 spec:
-  image: streambus:0.10.1.dev0
+  image: streambus:0.11.0
   replicas: 3
   storage: 20Gi
   clusterSettings:

@@ -52,7 +52,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: operator
-          image: streambus-operator:0.10.1.dev0
+          image: streambus-operator:0.11.0
           command: [streambus-operator]
           env:  # the probe's port uses the family of this address
             - {name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}

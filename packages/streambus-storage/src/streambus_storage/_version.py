@@ -1,3 +1,3 @@
 """The version of this distribution, read by the build and by the package root."""
 
-__version__ = "0.10.1.dev0"
+__version__ = "0.11.0"
