@@ -47,8 +47,9 @@ def test_only_a_copier_with_a_backlog_and_no_progress_is_replaced(before, after,
 def test_records_are_fetched_once_and_a_proxy_replaces_a_killed_copier(tmp_path, target):
     def copy_a_megabyte():
         before, end = line.carried["down"], admin.offsets("a")[0].latest
-        for _ in range(10):
-            fill(client, "a", 0, os.urandom(100_000))
+        with KafkaClient(listen) as client:  # the broker closes a connection that stays silent
+            for _ in range(10):
+                fill(client, "a", 0, os.urandom(100_000))
         wait_until(lambda: admin.offsets("a")[0].latest == end + 10)
         return round((line.carried["down"] - before) / 1e6)
 
@@ -57,7 +58,6 @@ def test_records_are_fetched_once_and_a_proxy_replaces_a_killed_copier(tmp_path,
         listen = f"127.0.0.1:{free_ports(1)[0]}"
         source = stack.enter_context(EmbeddedBroker(listen=listen, advertise=line.proxy(listen)))
         admin = stack.enter_context(Admin(target.address))
-        client = stack.enter_context(KafkaClient(listen))
         move = migration(tmp_path, source, target, "a")
         listening = ("--listen", "127.0.0.1:0", "--target-kafka", target.address)
         first = stack.enter_context(Command(tmp_path, "dual-write", move.plan, *listening))
